@@ -1,4 +1,4 @@
-"""The Mufakat server. Its modules are always imported through this package, as in `mufakat_server.raft.node`.
+"""The Mufakat server. Its modules are always imported through this package, as in `mufakat_server.raft.host`.
 
 An application may have its own packages named `common`, `raft` or `services`, so ours need a parent package. A wheel
 has the three folders inside this one. A clone has them at the top of the repository, and `__path__` points there.

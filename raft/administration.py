@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 from itertools import islice
 
 from .core.types import Entry, Index, NodeId, SnapshotMeta
-from .node import RaftNode
+from .messaging.peer_messages import MemberChange
+from .node.node import RaftNode
 from .payload_refs import Payload, in_groups
 from .payloads.keeper import StatePayloads
-from .peer_messages import MemberChange
 from .reporting.election_history import ElectionRecord
 from .storage import payloads
 
@@ -26,7 +26,7 @@ class Administration:
         return await self._node.membership.change(change)
 
     async def move_leadership(self, to: NodeId) -> tuple[NodeId, NodeId]:
-        """See `raft.leadership.transfer`."""
+        """See `raft.group.leadership.transfer`."""
         return await self._node.move_leadership(to)
 
     def version_to_raise(self) -> int | None:

@@ -61,7 +61,7 @@ class DiskStuck(StorageFailed):
 
 
 class NotKnownToAll(NotDone):
-    """Some member may run an older release that does not support this command (`raft.versions`)."""
+    """Some member may run an older release that does not support this command (`raft.group.versions`)."""
 
     def __init__(self) -> None:
         super().__init__("some nodes of the group do not support this request yet; upgrade all of them first")

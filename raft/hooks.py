@@ -75,8 +75,8 @@ class ServiceHooks:
     count_waiting: Callable[[], int]
     #: Tracks writes that wait for cache invalidation. A group with read leases must have it.
     withheld: Withheld | None = None
-    #: Handles a query at the leader (`raft.queries`), and returns empty bytes if it has no reply. None if the
-    #: service sends no such queries.
+    #: Handles a query at the leader (`raft.messaging.queries`), and returns empty bytes if it has no reply. None if
+    #: the service sends no such queries.
     answer: Callable[[bytes], bytes] | None = None
     #: None if a new leader serves clients at once.
     opening: LateOpening | None = None
@@ -90,7 +90,7 @@ class Timing:
     stopwatch_s: Callable[[], float]
     observe_apply_seconds: Callable[[float], object]
     observe_propose_seconds: Callable[[float], object]
-    #: Called with an entry and its duration if it took longer than `raft.applier.SLOW_SECONDS`.
+    #: Called with an entry and its duration if it took longer than `raft.runtime.applier.SLOW_SECONDS`.
     on_slow_entry: Callable[[Entry, float], None]
     #: Called with the start and the end of each pause of the process.
     on_pause: Callable[[int, int], None]

@@ -4,18 +4,18 @@ A component that needs another component extends `NodeView` in its own module.""
 from collections.abc import Callable
 from typing import Protocol
 
-from .applier import Applier
 from .config import NodeConfig
 from .core.messages import Message
 from .core.raft import RaftCore
 from .core.types import NodeId
-from .disk import DiskQueue
-from .disk_limits import DiskLimits
 from .errors import RaftError
 from .hooks import ServiceHooks
-from .peer_messages import PeerMessage
-from .pulse import Pulse
+from .messaging.peer_messages import PeerMessage
+from .runtime.applier import Applier
+from .runtime.pulse import Pulse
 from .state_machine import StateMachine
+from .storage.disk_limits import DiskLimits
+from .storage.disk_queue import DiskQueue
 
 
 class NodeView(Protocol):

@@ -1,6 +1,6 @@
 """Defines `RaftReplica`, the interface through which a service uses its Raft group on this node.
 
-`raft.node.RaftNode` implements it, and so does the test double of the services. `raft.hooks` has the opposite
+`raft.node.node.RaftNode` implements it, and so does the test double of the services. `raft.hooks` has the opposite
 direction: callbacks and event topics. Operators' requests go through `raft.administration`.
 
 A replica works in *turns*, which never await. Its role, term, lease and state change only between two awaits of the
@@ -12,12 +12,12 @@ from typing import Any, Protocol
 
 from .config import NodeConfig
 from .core.types import Configuration, Index, NodeId, Term
-from .disk_limits import DiskLimits, DiskUsage
 from .errors import RaftError
 from .payload_refs import Listed
 from .reporting.status import NodeStatus
 from .requests.deadlines import Extension
 from .state_machine import StateMachineT
+from .storage.disk_limits import DiskLimits, DiskUsage
 
 
 class RequestTimeouts(Protocol):
@@ -44,7 +44,8 @@ class RequestTimeouts(Protocol):
 
 
 class ServicePeers(Protocol):
-    """Reaches the same service on other nodes, without the log. Safety must not depend on it (`raft.queries`)."""
+    """Reaches the same service on other nodes, without the log. Safety must not depend on it
+    (`raft.messaging.queries`)."""
 
     def is_connected(self, peer: NodeId) -> bool: ...
 
@@ -255,7 +256,8 @@ class RaftReplica(Protocol[StateMachineT]):
         """Runs `hook` when the replica stops. The hook may still propose cleanups, for a limited time."""
 
     def on_pulse(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Calls `listener` about four times per second (`raft.pulse`). Returns a function that ends the calls."""
+        """Calls `listener` about four times per second (`raft.runtime.pulse`). Returns a function that ends the
+        calls."""
 
     def hurry_pulse(self, due_ms: int) -> None:
         """Makes the first turn from `due_ms` on a pulse."""

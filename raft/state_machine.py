@@ -17,7 +17,7 @@ from typing_extensions import TypeVar
 from .core.types import Index
 from .payload_refs import Payload, PayloadRef
 
-#: A Raft group's *log version* defines which commands its log may contain (`raft.versions`). A new group starts
+#: A Raft group's *log version* defines which commands its log may contain (`raft.group.versions`). A new group starts
 #: with this version. A node that reports no version is assumed to have this one.
 FIRST_VERSION = 1
 #: The log version of a group that a release without log versions created, until the group is upgraded.

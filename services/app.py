@@ -29,21 +29,21 @@ from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.administration import Administration
 from mufakat_server.raft.admission.applicant import JoinSettings
-from mufakat_server.raft.alarm import unnoticed_jump_ms
-from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.admission.cluster_id import ClusterId
+from mufakat_server.raft.admission.joining import Joining, is_empty
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
-from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.group.leadership import watch_availability
 from mufakat_server.raft.health.examination import Processor
 from mufakat_server.raft.health.monitor import Monitor
 from mufakat_server.raft.health.verdict import STUCK_MS
 from mufakat_server.raft.hooks import Timing
-from mufakat_server.raft.joining import Joining, is_empty
-from mufakat_server.raft.leadership import watch_availability
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
+from mufakat_server.raft.runtime.alarm import unnoticed_jump_ms
 from mufakat_server.raft.storage import UnknownFormat, open_storage
 from mufakat_server.raft.storage.cluster import check_cluster, save_cluster_id
-from mufakat_server.raft.storage.incarnation import load_standing
+from mufakat_server.raft.storage.disk_queue import DiskQueue
+from mufakat_server.raft.storage.incarnation import load_admission
 from mufakat_server.raft.transport.duplicate_id import detect_duplicate_id
 from mufakat_server.raft.transport.endpoint import PeerTls
 from mufakat_server.raft.transport.identity import Identity
@@ -324,7 +324,7 @@ def _peers(context: NodeContext, nodes: Mapping[str, Node], on_fatal: OnFatal) -
             settings.address_of(settings.node_id),
             settings.cluster_secret,
             incarnations={},
-            lives=lambda: {group: node.life for group, node in nodes.items()},
+            group_ids=lambda: {group: node.group_id for group, node in nodes.items()},
             cluster=context.cluster,
             known=KNOWN,
             boot=context.boot,
@@ -376,7 +376,7 @@ def _admission(context: NodeContext, node: Node, client: JoinClient, peers: Peer
         directory=directory,
         files=environment.files,
         ask=partial(client.ask, node.group),
-        knows_lives=peers.knows_lives,
+        knows_group_ids=peers.knows_group_ids,
         announce=partial(peers.announce, node.group),
         begin_version0=partial(begin_version0, node, directory, environment.files),
         wall_us=environment.wall_us,
@@ -404,7 +404,7 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
     try:
         begins = beginning_of(directory, recovered.snapshot, fresh=recovered.fresh, files=files)
         machine = SERVICES[group].replicated(begins, KNOWN)
-        standing = load_standing(directory, recovered, files=files, random=random)
+        admission = load_admission(directory, recovered, files=files, random=random)
         if recovered.snapshot is not None:
             await loop.run_in_executor(None, lambda: check_snapshot(recovered.chunks(), KNOWN))
         check_entries(recovered.entries, KNOWN)
@@ -434,7 +434,7 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
         attach=partial(SERVICES[group].attach, context),
         on_fatal=on_fatal,
         admitted=not is_empty(recovered),
-        standing=standing,
+        admission=admission,
         random=random,
     )
     return node

@@ -186,19 +186,39 @@ USERS_OF_REPLICAS = modules_in(
 )
 #: All that services may import from `raft`, apart from constants.
 RAFT_INTERFACE = (
-    "raft.replica", "raft.hooks", "raft.state_machine", "raft.errors", "raft.core.errors", "raft.core.types",
-    "raft.core.quorum", "raft.payload_refs", "raft.yielding", "raft.group_identity", "raft.cluster_id",
-    "raft.reporting.status.NodeStatus", "raft.requests.flow_control", "raft.requests.deadlines.StepTimer",
-    "raft.requests.deadlines.step_timeout", "raft.health.verdict.Verdict", "raft.disk_limits",
-)  # fmt: skip
+    "raft.replica",
+    "raft.hooks",
+    "raft.state_machine",
+    "raft.errors",
+    "raft.core.errors",
+    "raft.core.types",
+    "raft.core.quorum",
+    "raft.payload_refs",
+    "common.yielding",
+    "raft.admission.group_identity",
+    "raft.admission.cluster_id",
+    "raft.reporting.status.NodeStatus",
+    "raft.requests.flow_control",
+    "raft.requests.deadlines.StepTimer",
+    "raft.requests.deadlines.step_timeout",
+    "raft.health.verdict.Verdict",
+    "raft.storage.disk_limits",
+)
 #: Code that operates the node may also use these. Partitions and data directories belong to no replica.
 OPERATORS = ("services.operations", "services.base.node", "services.server", "services.compat.detection")
 RAFT_FOR_OPERATORS = (
-    "raft.administration", "raft.peer_messages.MemberChange", "raft.reporting.election_history.ElectionRecord",
-    "raft.reporting.election_history.StepName", "raft.reporting.observers", "raft.storage", "raft.joining.is_empty",
-    "raft.core.membership.decode_configuration", "raft.transport.partition", "raft.health.sickness",
+    "raft.administration",
+    "raft.messaging.peer_messages.MemberChange",
+    "raft.reporting.election_history.ElectionRecord",
+    "raft.reporting.election_history.StepName",
+    "raft.reporting.observers",
+    "raft.storage",
+    "raft.admission.joining.is_empty",
+    "raft.core.membership.decode_configuration",
+    "raft.transport.partition",
+    "raft.health.sickness",
     "raft.health.wall_clock.WallClock",
-)  # fmt: skip
+)
 
 
 def is_raft_beyond(*allowed: str) -> Callable[[str], bool]:
@@ -264,8 +284,8 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
         f"{known} is imported only by the wiring": (modules_in(*PACKAGES, but=wiring), is_in(known), names_at_runtime)
         for known, wiring in {
             "raft.core.raft": ("raft",),
-            "raft.node": ("raft", "services.app"),
-            "raft.disk": ("raft", "services.app"),
+            "raft.node.node": ("raft", "services.app"),
+            "raft.storage.disk_queue": ("raft", "services.app"),
             "raft.transport": ("raft", "services.app"),
             **{
                 f"services.{service}.{part}": (f"services.{service}", "services.operations", "services.compat")
@@ -434,7 +454,7 @@ def members_of(*defining: str) -> set[str]:
 
 def test_services_use_only_the_interface_of_a_replica():
     """mypy cannot check a value of the type `Any`, so this test compares attribute names."""
-    hidden = members_of("raft.node", "raft.driver") - members_of("raft.replica")
+    hidden = members_of("raft.node.node", "raft.node.driver") - members_of("raft.replica")
     replica = re.compile(r"(node|replica|nodes\[.*\]|node\(\)|replica_of\(.*\)|raft|deadlines)$")
     parts = {"core", "applier", "pulse", "snapshotter"}
 

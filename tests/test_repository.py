@@ -112,7 +112,7 @@ def test_pyright_resolves_the_imports_of_a_fresh_clone(tmp_path):
     """Only files that git knows are copied, and pyright does not see the installed packages."""
     subprocess.run(["git", "checkout-index", "--all", f"--prefix={tmp_path}/"], cwd=ROOT, check=True)
     (tmp_path / "probe.py").write_text("import mufakat_server.raft.missing\n")
-    files = ("services/app.py", "services/cli/main.py", "raft/node.py", "probe.py")
+    files = ("services/app.py", "services/cli/main.py", "raft/node/node.py", "probe.py")
     command = (sys.executable, "-m", "basedpyright", "--pythonpath", sys._base_executable, *files)
 
     printed = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True).stdout

@@ -19,7 +19,7 @@ from typing import Any
 
 from aiohttp import ClientSession, ClientWebSocketResponse
 
-from mufakat_server.raft import yielding
+from mufakat_server.common import yielding
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.world import World, mufakat_world
 

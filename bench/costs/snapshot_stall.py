@@ -21,10 +21,10 @@ from mufakat_server.common.system.runtime import freeze_garbage, run
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Role
-from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.disk_queue import DiskQueue
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch

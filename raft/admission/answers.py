@@ -4,28 +4,28 @@ from msgspec.structs import replace
 
 from ..config import NodeConfig
 from ..core import founding, voter_liveness
+from ..core.admission_state import is_founded
 from ..core.raft import RaftCore
-from ..core.standing import is_founded
 from ..core.types import NO_NODE, NodeId, Role
-from ..group_identity import UNKNOWN_LIFE
-from ..peer_messages import ADD, BIND, REMOVE, MemberChange
+from ..messaging.peer_messages import ADD, BIND, REMOVE, MemberChange
 from . import reasons, trust
-from .messages import ADMITTED, EMPTY, OTHER_LIFE, REFUSED, REVERTED, WAIT, JoinReply, JoinRequest
+from .group_identity import UNKNOWN_GROUP_ID
+from .messages import ADMITTED, EMPTY, OTHER_GROUP_ID, REFUSED, REVERTED, WAIT, JoinReply, JoinRequest
 
 #: A member with a lost disk counts as running for this long after its last join request.
 RETURNED_MS_MAX = 5_000
 
 
-def decide(core: RaftCore, request: JoinRequest, life: str, config: NodeConfig) -> JoinReply | MemberChange:
-    """Returns the reply, or the change that this leader must commit before it calls `confirm`. `life` is the group
-    identity of the requester's data."""
-    trust.meet(core, request.node, request.incarnation, life)
+def decide(core: RaftCore, request: JoinRequest, group_id: str, config: NodeConfig) -> JoinReply | MemberChange:
+    """Returns the reply, or the change that this leader must commit before it calls `confirm`. `group_id` is the
+    group identity of the requester's data."""
+    trust.meet(core, request.node, request.incarnation, group_id)
     if not founding.has_group(core):
-        reply = wait(core) if core.standing.joining else JoinReply(EMPTY, core.state.term)
+        reply = wait(core) if core.admission.joining else JoinReply(EMPTY, core.state.term)
         return replace(reply, invites=_invites(core, request))
-    if trust.is_foreign(core, request.node, request.incarnation, life):
-        reason = reasons.other_life(config.group, request.node, life, core.id, trust.reported_life(core))
-        return JoinReply(OTHER_LIFE, core.state.term, reason=reason)
+    if trust.is_foreign(core, request.node, request.incarnation, group_id):
+        reason = reasons.other_group_id(config.group, request.node, group_id, core.id, trust.reported_group_id(core))
+        return JoinReply(OTHER_GROUP_ID, core.state.term, reason=reason)
     if core.state.role is not Role.LEADER:
         return replace(wait(core), invites=_invites(core, request))
     if request.node not in core.configuration.members:
@@ -37,7 +37,11 @@ def decide(core: RaftCore, request: JoinRequest, life: str, config: NodeConfig) 
         return _replace(core, request, config)
     if progress is not None and progress.is_reverted and bound:
         return JoinReply(REVERTED, core.state.term, core.id)
-    if progress is not None and life == UNKNOWN_LIFE and not (bound or progress.match_index or progress.is_reverted):
+    if (
+        progress is not None
+        and group_id == UNKNOWN_GROUP_ID
+        and not (bound or progress.match_index or progress.is_reverted)
+    ):
         # A binding would vouch for this data. The node has not accepted our log, so it may be of another group.
         return wait(core)
     return MemberChange(BIND, request.node, request.address, request.incarnation)
@@ -61,7 +65,7 @@ def _invites(core: RaftCore, request: JoinRequest) -> bool:
     configuration = core.configuration
     is_bound = (request.node, request.incarnation) in configuration.incarnations
     # A restored or older group also counts unbound disks. There, only a committed binding makes the vote safe.
-    return is_bound and is_founded(configuration.life) and core.state.leader == NO_NODE
+    return is_bound and is_founded(configuration.group_id) and core.state.leader == NO_NODE
 
 
 def _replace(core: RaftCore, request: JoinRequest, config: NodeConfig) -> JoinReply | MemberChange:
@@ -72,7 +76,7 @@ def _replace(core: RaftCore, request: JoinRequest, config: NodeConfig) -> JoinRe
         return JoinReply(REFUSED, reason=reasons.other_disk(request))
     if not voter_liveness.is_silent(core, request.node):
         return wait(core)
-    core.standing.returned_ms[request.node] = core.now_ms
+    core.admission.returned_ms[request.node] = core.now_ms
     if absent := [voter for voter in configuration.voters if not _is_running(core, voter)]:
         return JoinReply(REFUSED, reason=reasons.replaced_later(request, absent))
     # The incarnation stops a delayed attempt from removing the node after it has been added again.
@@ -81,6 +85,6 @@ def _replace(core: RaftCore, request: JoinRequest, config: NodeConfig) -> JoinRe
 
 def _is_running(core: RaftCore, voter: NodeId) -> bool:
     """Includes a voter that waits for its own replacement. Two such voters would otherwise wait for each other."""
-    returned_ms = core.standing.returned_ms.get(voter)
+    returned_ms = core.admission.returned_ms.get(voter)
     has_returned = returned_ms is not None and core.now_ms - returned_ms <= RETURNED_MS_MAX
     return has_returned or voter_liveness.is_responding(core, voter)

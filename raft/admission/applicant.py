@@ -8,7 +8,7 @@
 An empty node takes part in Raft once it is a founder, a leader has admitted it, or a peer has invited its disk.
 
 The caller sends `request` to `peers` whenever `must_ask` says so, and passes the replies to `on_replies`. It stores
-`incarnation` and `joining` of the `Standing` before it sets `is_admitted`, starts an empty node, or asks again.
+`incarnation` and `joining` of the `AdmissionState` before it sets `is_admitted`, starts an empty node, or asks again.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,7 +19,17 @@ from ..core.quorum import quorum_size
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, NodeId, Role
 from . import reasons, trust
-from .messages import ADMITTED, EMPTY, OTHER_CLUSTER, OTHER_LIFE, REFUSED, REVERTED, TOO_OLD, JoinReply, JoinRequest
+from .messages import (
+    ADMITTED,
+    EMPTY,
+    OTHER_CLUSTER,
+    OTHER_GROUP_ID,
+    REFUSED,
+    REVERTED,
+    TOO_OLD,
+    JoinReply,
+    JoinRequest,
+)
 
 #: After this time without a leader, a node asks its peers whether it is still a member.
 LEADERLESS_MS_MAX = 2_000
@@ -47,7 +57,7 @@ class JoinSettings:
 
 def _record_evidence(core: RaftCore) -> None:
     """Records that the group exists. This disk, which has no data of it, then never helps to create it again."""
-    core.standing.joining, core.standing.may_found = core.standing.joining or EMPTY, False
+    core.admission.joining, core.admission.may_found = core.admission.joining or EMPTY, False
     if not core.log.last_index and core.state.role is not Role.FOLLOWER:
         core.become_follower(core.state.term, NO_NODE)
 
@@ -60,28 +70,32 @@ class Applicant:
         core: RaftCore,
         settings: JoinSettings,
         *,
-        new_life: Callable[[], str],
+        new_group_id: Callable[[], str],
         new_incarnation: Callable[[], str],
     ) -> None:
         self._core = core
         self._settings = settings
         self._new_incarnation = new_incarnation
         #: The reason why this node cannot take part in the group, or "".
-        self.reason = reasons.reverted("") if core.standing.joining == REVERTED else ""
+        self.reason = reasons.reverted("") if core.admission.joining == REVERTED else ""
         #: The members that had data according to `members_file`. A new group needs their replies.
         self.recorded: Mapping[NodeId, str] = {}
         #: The leader's id and address, as reported by peers.
         self._hint: tuple[NodeId, str] = (NO_NODE, "")
         self._leader_seen_ms = core.now_ms
         self._commit_index = core.log.commit_index
-        core.standing.may_found, core.standing.new_life, core.standing.addresses = False, new_life, settings.founders
+        core.admission.may_found, core.admission.new_group_id, core.admission.addresses = (
+            False,
+            new_group_id,
+            settings.founders,
+        )
 
     @property
     def request(self) -> JoinRequest:
-        core, standing = self._core, self._core.standing
-        is_new = bool(standing.joining) or not founding.has_group(core)
-        joins = self._settings.joins_itself and is_new and not standing.is_admitted
-        return JoinRequest(core.id, standing.incarnation, self._settings.address, joins)
+        core, admission = self._core, self._core.admission
+        is_new = bool(admission.joining) or not founding.has_group(core)
+        joins = self._settings.joins_itself and is_new and not admission.is_admitted
+        return JoinRequest(core.id, admission.incarnation, self._settings.address, joins)
 
     @property
     def peers(self) -> list[tuple[NodeId, str]]:
@@ -97,38 +111,38 @@ class Applicant:
     def is_bound(self) -> bool:
         """True if the latest configuration has this node's disk and address."""
         core, configuration = self._core, self._core.configuration
-        own = (core.standing.incarnation, self._settings.address)
+        own = (core.admission.incarnation, self._settings.address)
         return (configuration.incarnation_of(core.id), configuration.address_of(core.id)) == own
 
     def must_ask(self, now_ms: int) -> bool:
         """Checks the log and the leader. Returns True if a round of join requests is due."""
-        core, standing = self._core, self._core.standing
+        core, admission = self._core, self._core.admission
         stored = core.configurations.at(min(core.log.commit_index, core.log.durable_index))
-        if stored.incarnation_of(core.id) == standing.incarnation:
-            standing.joining = ""
+        if stored.incarnation_of(core.id) == admission.incarnation:
+            admission.joining = ""
         # A leader sends no entries to a disk that it does not count. Only a join reply tells the reason.
         is_stalled = self._commit_index == core.log.commit_index < core.heard_commit_index
         self._commit_index = core.log.commit_index
         if core.state.leader == NO_NODE:
-            is_undecided = not core.log.last_index and not standing.may_found
+            is_undecided = not core.log.last_index and not admission.may_found
             return is_undecided or now_ms - self._leader_seen_ms >= LEADERLESS_MS_MAX
         self._leader_seen_ms = now_ms
         if is_stalled or not self.is_bound:
             return True
-        self.reason, standing.vouched_leader = "", NO_NODE
+        self.reason, admission.vouched_leader = "", NO_NODE
         return False
 
     def on_replies(self, replies: Replies) -> JoinReply | None:
         """Handles one round. Returns the leader's admission, the term and the vote with which a founder or an
         invited disk starts, or None."""
-        core, standing = self._core, self._core.standing
+        core, admission = self._core, self._core.admission
         for id, reply in replies.items():
             self._hint = (reply.leader, reply.address) if reply.address else self._hint
             if reply.leader and (id, reply.incarnation) in core.configuration.incarnations:
-                standing.vouched_leader = reply.leader
+                admission.vouched_leader = reply.leader
         if _with(replies, REVERTED):
             # The log is valid, but votes may be forgotten. So the directory keeps its files and becomes a new server.
-            standing.incarnation, standing.joining, standing.is_admitted = self._new_incarnation(), REVERTED, False
+            admission.incarnation, admission.joining, admission.is_admitted = self._new_incarnation(), REVERTED, False
             self.reason = reasons.reverted("")
             return None
         if not founding.has_group(core) and any(reply.proves_group for reply in replies.values()):
@@ -144,11 +158,11 @@ class Applicant:
         if self.reason:
             # An invited disk must not create a group either, so `may_found` does not change.
             is_invited = any(reply.invites for reply in replies.values())
-            return start if is_invited and not standing.has_had_entries else None
-        if not standing.may_found:
+            return start if is_invited and not admission.has_had_entries else None
+        if not admission.may_found:
             # A node that has left since its request may return with another disk.
-            standing.empty_disks = {id: reply.incarnation for id, reply in replies.items() if reply.incarnation}
-        standing.may_found, self._leader_seen_ms = True, core.now_ms
+            admission.empty_disks = {id: reply.incarnation for id, reply in replies.items() if reply.incarnation}
+        admission.may_found, self._leader_seen_ms = True, core.now_ms
         return start
 
     def _why_no_founder(self, replies: Replies) -> str:
@@ -158,7 +172,7 @@ class Applicant:
             return refusals[0].reason
         if _with(replies, TOO_OLD):
             return reasons.RELEASE_TOO_OLD
-        if self._core.standing.joining:
+        if self._core.admission.joining:
             has_leader = any(reply.leader for reply in replies.values())
             return reasons.ADMISSION_PENDING if has_leader else reasons.GROUP_EXISTS
         if silent := sorted(self.recorded.keys() - replies.keys() - {id}):
@@ -181,14 +195,14 @@ class Applicant:
         found = [reply.reason for reply in _with(replies, REFUSED)]
         if core.state.leader == NO_NODE:
             # Report a peer of another group or cluster only while this node has no leader.
-            found += [reply.reason for reply in _with(replies, OTHER_LIFE, OTHER_CLUSTER)]
+            found += [reply.reason for reply in _with(replies, OTHER_GROUP_ID, OTHER_CLUSTER)]
             for id, reply in replies.items():
-                if reply.leader == id and not trust.reported_life(core):
+                if reply.leader == id and not trust.reported_group_id(core):
                     is_known = trust.is_known_disk(core, id, reply.incarnation)
                     found = found if is_known else [reasons.unknown_leader(core.id, id)]
-        if core.standing.joining == REVERTED:
+        if core.admission.joining == REVERTED:
             return reasons.reverted(found[0] if found else "")
-        if (found or core.state.leader in (NO_NODE, core.id)) and not core.standing.joining:
+        if (found or core.state.leader in (NO_NODE, core.id)) and not core.admission.joining:
             # The other reasons would advise changing the members, although only a setting is wrong.
             found.insert(0, reasons.wrong_id(core.configuration, self.request))
         return next(filter(None, found), "" if replies else self.reason)

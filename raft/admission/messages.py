@@ -6,8 +6,8 @@ from ..core.types import NO_NODE, Index, NodeId, Term
 from ..state_machine import FIRST_VERSION
 
 #: Values of `JoinReply.verdict`. `EMPTY`: the peer knows of no group. `WAIT`: retry, or ask the leader.
-#: `OTHER_LIFE`: the group identities differ.
-EMPTY, ADMITTED, REFUSED, WAIT, OTHER_LIFE = "empty", "admitted", "refused", "wait", "other life"
+#: `OTHER_GROUP_ID`: the group identities differ.
+EMPTY, ADMITTED, REFUSED, WAIT, OTHER_GROUP_ID = "empty", "admitted", "refused", "wait", "other life"
 #: The requester has lost entries that it acknowledged.
 REVERTED = "reverted"
 #: Replaces the verdict of any reply from a node of another cluster. Never sent.

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from ..core.types import Configuration, NodeId
-from ..group_identity import described_life
+from .group_identity import described_group_id
 from .messages import JoinRequest
 
 WAYS_OUT = (
@@ -75,10 +75,11 @@ def reverted(refusal: str) -> str:
     return f"its disk went back in time, for example to a snapshot of the machine: {advice}"
 
 
-def other_life(group: str, node: NodeId, life: str, peer: NodeId, peer_life: str) -> str:
+def other_group_id(group: str, node: NodeId, group_id: str, peer: NodeId, peer_group_id: str) -> str:
     return (
-        f"its data has a different group identity ({described_life(life)}) from that of {peer} "
-        f"({described_life(peer_life)}), and the two must never mix. To keep the data of {peer}, stop {node}, move "
+        f"its data has a different group identity ({described_group_id(group_id)}) from that of {peer} "
+        f"({described_group_id(peer_group_id)}), and the two must never mix. "
+        f"To keep the data of {peer}, stop {node}, move "
         f"its folder of the group {group} away and restart it. {_keep_own(node)}. Otherwise move that folder away on "
         "all nodes, and restore the backup on all of them with one identity (`mufakat restore --life`)"
     )

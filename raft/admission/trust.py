@@ -1,84 +1,86 @@
 """Decides which messages of a peer a node accepts, from the data directory and the group identity of that peer."""
 
 from ..core import founding
+from ..core.admission_state import is_founded, needs_binding
 from ..core.quorum import quorum_size
 from ..core.raft import FROM_LEADER
 from ..core.server import Server
-from ..core.standing import is_founded, needs_binding
 from ..core.types import NO_NODE, NodeId
-from ..group_identity import ANY_LIFE, DRAFT_PREFIX, UNKNOWN_LIFE, may_be_the_same
+from .group_identity import ANY_GROUP_ID, DRAFT_PREFIX, UNKNOWN_GROUP_ID, may_be_the_same
 
 
-def reported_life(core: Server) -> str:
+def reported_group_id(core: Server) -> str:
     """Returns the group identity that this node sends to its peers."""
     if founding.is_draft(core):
-        return DRAFT_PREFIX + core.configuration.life
-    return founding.committed_life(core) if core.log.last_index else ANY_LIFE
+        return DRAFT_PREFIX + core.configuration.group_id
+    return founding.committed_group_id(core) if core.log.last_index else ANY_GROUP_ID
 
 
-def meet(core: Server, peer: NodeId, incarnation: str, life: str, message: object = None) -> None:
+def meet(core: Server, peer: NodeId, incarnation: str, group_id: str, message: object = None) -> None:
     """Tells a node that has no group yet about a peer. Call this before the core gets the peer's `message`."""
     if founding.has_group(core):
         return
-    if life == ANY_LIFE and incarnation:
-        core.standing.empty_disks[peer] = incarnation
+    if group_id == ANY_GROUP_ID and incarnation:
+        core.admission.empty_disks[peer] = incarnation
     if isinstance(message, FROM_LEADER):
-        core.standing.leader_lives[peer, message.term] = life.removeprefix(DRAFT_PREFIX)
+        core.admission.leader_group_ids[peer, message.term] = group_id.removeprefix(DRAFT_PREFIX)
 
 
-def is_foreign(core: Server, peer: NodeId, incarnation: str, life: str) -> bool:
+def is_foreign(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:
     """Returns True if the peer's data certainly belongs to another group."""
-    own = reported_life(core)
-    if life == UNKNOWN_LIFE and is_founded(own):
+    own = reported_group_id(core)
+    if group_id == UNKNOWN_GROUP_ID and is_founded(own):
         # A member of release 0.2.0 or older reports no identity until it learns that the first entry is committed.
         return not _is_bound(core, peer, incarnation)
-    return not may_be_the_same(own, life)
+    return not may_be_the_same(own, group_id)
 
 
-def is_expected_disk(core: Server, peer: NodeId, incarnation: str, life: str) -> bool:
+def is_expected_disk(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:
     """Returns True if the peer has the disk that its id is bound to, or a disk that the id could be bound to."""
     is_same = core.configuration.incarnation_of(peer) in ("", incarnation)
-    return is_same and not is_foreign(core, peer, incarnation, life)
+    return is_same and not is_foreign(core, peer, incarnation, group_id)
 
 
-def does_reply_count(core: Server, peer: NodeId, incarnation: str, life: str) -> bool:
+def does_reply_count(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:
     """Returns True if the peer's votes and acknowledgements count towards a quorum."""
-    return is_expected_disk(core, peer, incarnation, life) and not needs_binding(core.configuration, peer)
+    return is_expected_disk(core, peer, incarnation, group_id) and not needs_binding(core.configuration, peer)
 
 
-def is_request_accepted(core: Server, peer: NodeId, incarnation: str, life: str) -> bool:
+def is_request_accepted(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:
     """Returns True if this node handles the peer's requests, which can replace its log."""
-    if not _is_of_this_group(core, peer, incarnation, life):
+    if not _is_of_this_group(core, peer, incarnation, group_id):
         return False
-    is_member = peer in core.configuration.members and is_expected_disk(core, peer, incarnation, life)
+    is_member = peer in core.configuration.members and is_expected_disk(core, peer, incarnation, group_id)
     # A node whose log is behind may not have the leader in its configuration yet (Raft thesis 4.1).
     return is_member or core.state.leader in (NO_NODE, peer)
 
 
-def _is_of_this_group(core: Server, peer: NodeId, incarnation: str, life: str) -> bool:
+def _is_of_this_group(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:
     if not founding.has_group(core):
         # A restored or older group counts unbound disks, so an empty disk must stay out until it is admitted.
-        is_safe = life.startswith((ANY_LIFE, DRAFT_PREFIX)) or is_founded(life)
+        is_safe = group_id.startswith((ANY_GROUP_ID, DRAFT_PREFIX)) or is_founded(group_id)
         # The stored vote names the leader that has admitted this node, or a founder of an older release.
-        return is_safe or core.standing.is_admitted or peer == core.state.vote
-    own = founding.committed_life(core)
-    if life.startswith(DRAFT_PREFIX):
-        return life == DRAFT_PREFIX + own
-    if is_foreign(core, peer, incarnation, life):
+        return is_safe or core.admission.is_admitted or peer == core.state.vote
+    own = founding.committed_group_id(core)
+    if group_id.startswith(DRAFT_PREFIX):
+        return group_id == DRAFT_PREFIX + own
+    if is_foreign(core, peer, incarnation, group_id):
         return False
-    return life == ANY_LIFE or UNKNOWN_LIFE not in (own, life) or is_known_disk(core, peer, incarnation)
+    return (
+        group_id == ANY_GROUP_ID or UNKNOWN_GROUP_ID not in (own, group_id) or is_known_disk(core, peer, incarnation)
+    )
 
 
 def is_known_disk(core: Server, peer: NodeId, incarnation: str) -> bool:
     """Returns True if the bindings show that the peer is in this node's group. For data without an identity."""
-    configuration, standing = core.configuration, core.standing
-    if _is_bound(core, peer, incarnation) or peer == standing.vouched_leader:
+    configuration, admission = core.configuration, core.admission
+    if _is_bound(core, peer, incarnation) or peer == admission.vouched_leader:
         return True
     if peer == core.state.leader and not configuration.incarnation_of(peer):
         return True
     # A log without these bindings is an incomplete copy, or ends in the first moments of its group.
     has_majority = len(configuration.incarnations) >= quorum_size(len(configuration.voters))
-    return not (has_majority and _is_bound(core, core.id, standing.incarnation))
+    return not (has_majority and _is_bound(core, core.id, admission.incarnation))
 
 
 def _is_bound(core: Server, id: NodeId, incarnation: str) -> bool:

@@ -146,7 +146,7 @@ def on_request_vote(raft: Server, message: RequestVote) -> None:
     if message.term < raft.state.term or (has_leader_contact(raft) and not message.transfer):
         _reply(raft, message, granted=False)
         return
-    if not message.last_log_index and not raft.standing.may_found:
+    if not message.last_log_index and not raft.admission.may_found:
         # The candidate would create a new group.
         _reply(raft, message, granted=False)
         return

@@ -7,27 +7,27 @@ identity is committed, also after a restart. A draft holds no client's data, so 
 
 from dataclasses import replace
 
+from .admission_state import is_founded
 from .log import RaftLog
 from .membership import ConfigurationHistory, with_member_details
 from .server import Server
-from .standing import is_founded
 from .types import Configuration, EntryKind, NodeId, Term
 
 
-def committed_life(raft: Server) -> str:
+def committed_group_id(raft: Server) -> str:
     """Returns the group identity, or "" if none is known to be committed. A returned identity never changes."""
-    standing, log = raft.standing, raft.log
-    if not standing.life:
-        standing.life = raft.configurations.at(log.commit_index).life
-    if not standing.life and is_founded(raft.configuration.life):
+    admission, log = raft.admission, raft.log
+    if not admission.group_id:
+        admission.group_id = raft.configurations.at(log.commit_index).group_id
+    if not admission.group_id and is_founded(raft.configuration.group_id):
         later = (log.entry(index).kind for index in range(2, log.last_index + 1))
         if any(kind is not EntryKind.NOOP for kind in later):
-            standing.life = raft.configuration.life
-    return standing.life
+            admission.group_id = raft.configuration.group_id
+    return admission.group_id
 
 
 def is_draft(raft: Server) -> bool:
-    return not committed_life(raft) and is_founded(raft.configuration.life)
+    return not committed_group_id(raft) and is_founded(raft.configuration.group_id)
 
 
 def has_group(raft: Server) -> bool:
@@ -37,14 +37,14 @@ def has_group(raft: Server) -> bool:
 
 def first_configuration(raft: Server) -> Configuration | None:
     """New leader: returns the content of the first entry, or None if this node does not create the group."""
-    standing = raft.standing
-    if raft.log.last_index or standing.new_life is None:
+    admission = raft.admission
+    if raft.log.last_index or admission.new_group_id is None:
         return None
-    first = replace(raft.configuration, life=standing.new_life())
-    disks = standing.empty_disks | {raft.id: standing.incarnation}
+    first = replace(raft.configuration, group_id=admission.new_group_id())
+    disks = admission.empty_disks | {raft.id: admission.incarnation}
     for id in first.voters:
         if id in disks:
-            first = with_member_details(first, id, address=standing.addresses[id], incarnation=disks[id])
+            first = with_member_details(first, id, address=admission.addresses[id], incarnation=disks[id])
     return first
 
 
@@ -54,14 +54,14 @@ def prepare_to_follow(raft: Server, leader: NodeId, term: Term) -> bool:
     Raft's consistency check cannot find that difference. After a loss of disks, two groups can both have an entry
     with the same index and term.
     """
-    life = raft.standing.leader_lives.get((leader, term))
-    if life is None or life == raft.configuration.life:
+    group_id = raft.admission.leader_group_ids.get((leader, term))
+    if group_id is None or group_id == raft.configuration.group_id:
         return True
     if not is_draft(raft):
         # This node may have got its group after the transport accepted the message.
-        return not (life and raft.standing.life)
+        return not (group_id and raft.admission.group_id)
     # A leader of release 0.2.0 or older reports no identity for a draft. Keep the draft that it has sent itself.
-    if life or leader != raft.state.leader:
+    if group_id or leader != raft.state.leader:
         empty = raft.log.snapshot
         raft.log, raft.configurations = RaftLog(empty, ()), ConfigurationHistory(0, empty.configuration, ())
     return True

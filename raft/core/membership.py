@@ -13,17 +13,17 @@ Pairs = tuple[tuple[NodeId, str], ...]
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Encodes a configuration in ASCII as `voters;learners[;addresses;incarnations[;life[;lease_ms]]]`.
+    """Encodes a configuration in ASCII as `voters;learners[;addresses;incarnations[;group_id[;lease_ms]]]`.
 
-    An incarnation is the id of a member's data directory, and `life` is the id of the group. Empty optional parts at
-    the end are omitted. For example, `a,b;c` has the voters a and b and the learner c.
+    An incarnation is the id of a member's data directory, and `group_id` is the id of the group. Empty optional parts
+    at the end are omitted. For example, `a,b;c` has the voters a and b and the learner c.
     """
     parts = [",".join(configuration.voters), ",".join(configuration.learners)]
     later = configuration.needs_later_version
     if configuration.addresses or configuration.incarnations or later:
         parts += [_encode_pairs(configuration.addresses), _encode_pairs(configuration.incarnations)]
     if later:
-        parts.append(configuration.life)
+        parts.append(configuration.group_id)
     if configuration.lease_ms:
         parts.append(str(configuration.lease_ms))
     return ";".join(parts).encode("ascii")
@@ -35,13 +35,13 @@ def decode_configuration(data: bytes) -> Configuration:
     if len(parts) not in (2, 4, 5, 6):
         raise ValueError(f"a configuration has 2, 4, 5 or 6 parts, not {len(parts)}")
     absent = ("", "", "", "", "", "0")
-    voters, learners, addresses, incarnations, life, lease_ms = (*parts, *absent[len(parts) :])
+    voters, learners, addresses, incarnations, group_id, lease_ms = (*parts, *absent[len(parts) :])
     return Configuration(
         tuple(sorted(voter for voter in voters.split(",") if voter)),
         tuple(sorted(learner for learner in learners.split(",") if learner)),
         _decode_pairs(addresses),
         _decode_pairs(incarnations),
-        life,
+        group_id,
         int(lease_ms),
     )
 
@@ -158,15 +158,15 @@ def changed(current: Configuration, *, add: NodeId = NO_NODE, remove: NodeId = N
         tuple(sorted(learners)),
         tuple(pair for pair in current.addresses if pair[0] in members),
         tuple(pair for pair in current.incarnations if pair[0] in members),
-        current.life,
+        current.group_id,
         current.lease_ms,
     )
 
 
 def with_member_details(
-    current: Configuration, member: NodeId, *, address: str = "", incarnation: str = "", life: str = ""
+    current: Configuration, member: NodeId, *, address: str = "", incarnation: str = "", group_id: str = ""
 ) -> Configuration:
-    """Returns `current` with the given address and incarnation (data directory id) of `member`. Also sets `life`,
+    """Returns `current` with the given address and incarnation (data directory id) of `member`. Also sets `group_id`,
     the unique id of the group, if the group has none yet."""
     assert member in current.members
     addresses, incarnations = dict(current.addresses), dict(current.incarnations)
@@ -178,5 +178,5 @@ def with_member_details(
         current,
         addresses=tuple(sorted(addresses.items())),
         incarnations=tuple(sorted(incarnations.items())),
-        life=current.life or life,
+        group_id=current.group_id or group_id,
     )

@@ -1,6 +1,6 @@
 """Defines `RaftCore`, the Raft protocol of one node without I/O.
 
-The driver (`raft.driver`) does the I/O. It passes in events, and then takes a `Ready` with the work to do:
+The driver (`raft.node.driver`) does the I/O. It passes in events, and then takes a `Ready` with the work to do:
 
     receive / tick / propose / read / persisted / applied / peer_lost / ...   ->   take_ready()
 
@@ -432,7 +432,9 @@ class RaftCore(Server):
             self.rejected_messages += 1
             return False
         is_new = state.role is not Role.FOLLOWER or state.leader != message.sender
-        if (is_new or not self.standing.life) and not founding.prepare_to_follow(self, message.sender, message.term):
+        if (is_new or not self.admission.group_id) and not founding.prepare_to_follow(
+            self, message.sender, message.term
+        ):
             return False
         if is_new:
             self.become_follower(state.term, message.sender)

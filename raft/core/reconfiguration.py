@@ -36,7 +36,7 @@ def propose(raft: Server, configuration: Configuration) -> Index:
     leases.check_lease_duration(raft, configuration)
     if not survives_encoding(configuration):
         raise ConfigurationRefused("ids must be sorted, unique, and in ASCII without commas and semicolons")
-    if current.life not in ("", configuration.life):
+    if current.group_id not in ("", configuration.group_id):
         raise ConfigurationRefused("the group identity (`life`) cannot be changed")
     bound = dict(current.incarnations)
     for member, incarnation in configuration.incarnations:
@@ -111,7 +111,7 @@ def maybe_promote(raft: Server, peer: NodeId) -> None:
 def maybe_propose_lease_duration(raft: Server) -> None:
     """Leader: proposes a configuration with the read lease duration that it needs, if the value differs."""
     lease_ms, configuration = leases.duration_to_agree_ms(raft), raft.configuration
-    if lease_ms == configuration.lease_ms or not raft.may_agree:
+    if lease_ms == configuration.lease_ms or not raft.may_store_lease_ms:
         return
     try:
         propose(raft, replace(configuration, lease_ms=lease_ms))

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from random import Random
 
 from . import messages
+from .admission_state import AdmissionState, needs_binding
 from .config import CoreConfig
 from .lease_duration import LeaseDuration
 from .lease_records import Leases
@@ -20,7 +21,6 @@ from .messages import Message
 from .progress import Progress
 from .read_rounds import ReadRounds
 from .ready import Persist, ReadState
-from .standing import Standing, needs_binding
 from .state import ServerState
 from .timeouts import Timeouts
 from .types import NO_NODE, Configuration, Entry, EntryKind, HardState, Index, NodeId, Role, SnapshotMeta, Term
@@ -94,7 +94,7 @@ class Server(ABC):
         hard_state, snapshot, entries: the state recovered from disk, which must be durable.
         random: the only source of randomness.
         now_ms: the current local time.
-        standing: the ids of the data directory and the group.
+        admission: the ids of the data directory and the group.
     """
 
     def __init__(
@@ -107,11 +107,11 @@ class Server(ABC):
         hard_state: HardState | None = None,
         snapshot: SnapshotMeta | None = None,
         entries: Sequence[Entry] = (),
-        standing: Standing | None = None,
+        admission: AdmissionState | None = None,
     ) -> None:
         self.config = config
         self.id: NodeId = config.id
-        self.standing = standing or Standing()
+        self.admission = admission or AdmissionState()
         self.random = random
         self.now_ms = now_ms
         self.durable_hard_state = hard_state or HardState()
@@ -143,7 +143,7 @@ class Server(ABC):
         self.avoided: frozenset[NodeId] = frozenset()
         #: True if the leader may store `lease_ms` (the read lease duration) in the configuration. False while a
         #: member might still run a release of log version 0, which cannot decode that field.
-        self.may_agree = True
+        self.may_store_lease_ms = True
         #: Leader: index of its no-op. Membership changes wait until it is committed.
         self.term_start_index: Index = 0
         #: If True, a new leader accepts no proposal, confirms no read and grants no lease until `RaftCore.open_term`.
@@ -214,13 +214,13 @@ class Server(ABC):
     def may_campaign(self) -> bool:
         """True for a voter. Also true for a removed voter that does not know yet that its removal is committed:
         it may have the longest log, and then no other node can win an election (Raft thesis 4.2.2)."""
-        standing = self.standing
-        if not standing.may_found and self.log.last_index == 0:
+        admission = self.admission
+        if not admission.may_found and self.log.last_index == 0:
             return False
         possible = [each for each in self.configurations.since(self.log.commit_index) if self.id in each.members]
         # The id may refer to an earlier disk of this node, for example in an old snapshot.
-        is_voter = any(self.id in each.voters and standing.owns(self.id, each) for each in possible)
-        return is_voter and standing.owns(self.id, possible[-1])
+        is_voter = any(self.id in each.voters and admission.owns(self.id, each) for each in possible)
+        return is_voter and admission.owns(self.id, possible[-1])
 
     @property
     def oldest_persist_ms(self) -> int | None:

@@ -43,7 +43,7 @@ def would_install(raft: Server, message: InstallSnapshot) -> bool:
 
 def is_of_this_group(raft: Server, snapshot: SnapshotMeta) -> bool:
     """Returns False for a snapshot of another group, or of another draft. Those have their own terms and payloads."""
-    return raft.configuration.life in ("", snapshot.configuration.life)
+    return raft.configuration.group_id in ("", snapshot.configuration.group_id)
 
 
 def on_offered(raft: Server, snapshot: SnapshotMeta) -> None:

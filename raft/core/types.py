@@ -77,8 +77,8 @@ class Configuration:
     #: core. A member with a pair here must use that directory. A member without a pair is not bound to one yet.
     incarnations: tuple[tuple[NodeId, str], ...] = ()
     #: A unique id of the group, or empty if it has none yet. Once it is set, no log entry can change it. A group
-    #: gets a new id when it is rebuilt by `mufakat restore` or `mufakat recover` (`raft.group_identity`).
-    life: str = ""
+    #: gets a new id when it is rebuilt by `mufakat restore` or `mufakat recover` (`raft.admission.group_identity`).
+    group_id: str = ""
     #: Maximum duration of the read leases that a leader may grant (`raft.core.leases`). 0 allows no leases.
     lease_ms: int = 0
 
@@ -88,8 +88,8 @@ class Configuration:
 
     @property
     def needs_later_version(self) -> bool:
-        """True if `life` or `lease_ms` is set. Version 1 of the disk and network formats lacks these fields."""
-        return bool(self.life or self.lease_ms)
+        """True if `group_id` or `lease_ms` is set. Version 1 of the disk and network formats lacks these fields."""
+        return bool(self.group_id or self.lease_ms)
 
     def address_of(self, member: NodeId) -> str:
         """Returns the member's `host:port`, or an empty string if it is unknown."""

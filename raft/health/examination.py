@@ -4,8 +4,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from ..alarm import LATE_MS
 from ..core.types import NodeId
+from ..runtime.alarm import LATE_MS
 from .figures import WINDOW_SECONDS, Figures, Level, Series
 
 #: The interval of the timer whose lateness shows the pauses. A CPU limit stops a process for less than 100 ms.

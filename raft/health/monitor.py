@@ -16,7 +16,7 @@ from mufakat_server.common.wire import WireError, pack_known, unpacker
 
 from ..core.types import NodeId
 from ..hooks import CLOSED_TOPIC, CONFIGURATION_TOPIC, CURRENT_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC
-from ..node import RaftNode
+from ..node.node import RaftNode
 from ..transport.peers import Peers
 from .examination import TICK_MS, Examination, Processor
 from .figures import WINDOW_SECONDS, Figures, Report

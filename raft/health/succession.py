@@ -12,8 +12,8 @@ from mufakat_server.common.telemetry.logs import get_logger
 
 from ..core.quorum import is_quorum
 from ..core.types import NO_NODE, NodeId
-from ..leadership import responsive_successors
-from ..node import RaftNode
+from ..group.leadership import responsive_successors
+from ..node.node import RaftNode
 from .figures import RECURRING_SECONDS, WINDOW_SECONDS, Figures
 from .forecast import Forecast, Latencies
 from .sickness import Cause

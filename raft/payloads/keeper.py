@@ -10,13 +10,14 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
+from mufakat_server.common.yielding import in_fair_slices
+
 from ..core.types import Index
 from ..node_view import NodeView
 from ..payload_refs import Manifest, Payload, in_groups
 from ..state_machine import PayloadOwner
 from ..storage import DiskFull
 from ..storage.payloads import Payloads
-from ..yielding import in_fair_slices
 
 #: A snapshot is due if the state has lost a quarter of the manifest's payload bytes, but at least this many.
 UNUSED_BYTES_MIN = 4 << 20

@@ -10,17 +10,17 @@ from functools import partial
 from typing import NamedTuple
 
 from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.yielding import in_slices
 
 from ..core.types import NO_NODE, NodeId
-from ..disk import DiskClosed
 from ..errors import Overloaded, Stopping
+from ..messaging.peer_messages import FETCH_BYTES_MAX, Transport
 from ..node_view import NodeView
 from ..payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all, ref_of
-from ..peer_messages import FETCH_BYTES_MAX, Transport
 from ..storage import DiskFull, payloads
+from ..storage.disk_queue import DiskClosed
 from ..storage.errors import OutOfResources
 from ..storage.payloads import Payloads
-from ..yielding import in_slices
 from .keeper import StartTask
 
 #: Pause between two attempts to restore the damaged payloads.

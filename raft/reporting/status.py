@@ -6,11 +6,11 @@ from typing import Protocol
 
 from msgspec.structs import asdict
 
+from ..admission.group_identity import is_group_id
 from ..core import leases
 from ..core.ready import CoreStatus
 from ..core.types import NO_NODE, Index, NodeId
 from ..errors import NoLeader, NoQuorum, RaftError
-from ..group_identity import is_life
 from ..node_view import NodeView
 from ..requests.proposals import Proposals
 from ..requests.read_index import ReadIndexClient
@@ -33,7 +33,7 @@ class _Node(NodeView, Protocol):
     started_ms: int
 
     @property
-    def life(self) -> str: ...
+    def group_id(self) -> str: ...
 
     @property
     def incarnation(self) -> str: ...
@@ -57,8 +57,8 @@ class NodeStatus(CoreStatus, frozen=True, kw_only=True):
     snapshot_index: Index
     #: The members' addresses from the configuration, as `(id, host:port)`.
     addresses: tuple[tuple[NodeId, str], ...] = ()
-    #: The unique id of the Raft group (`raft.group_identity`), or "" while it is unknown.
-    life: str = ""
+    #: The unique id of the Raft group (`raft.admission.group_identity`), or "" while it is unknown.
+    group_id: str = ""
     log_memory_bytes: int = 0
     proposals_bytes: int = 0
     #: This node's membership in its latest configuration: "voter", "learner" or "none".
@@ -109,7 +109,7 @@ class NodeStatus(CoreStatus, frozen=True, kw_only=True):
             log_bytes=node.disk.log_bytes,
             snapshot_index=node.core.log.snapshot.index,
             addresses=node.core.configuration.addresses,
-            life=node.life if is_life(node.life) else "",
+            group_id=node.group_id if is_group_id(node.group_id) else "",
             log_memory_bytes=node.core.log.memory_bytes,
             proposals_bytes=node.proposals.memory_bytes,
             membership=_membership(node, core),

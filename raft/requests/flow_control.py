@@ -1,7 +1,8 @@
 """Limits the commands that enter a node's Raft logs. A command is proposed at once, waits, or is rejected.
 
 A command is *waiting* while this module holds it back, so it has definitely not been executed. It is *in flight*
-from the moment it is proposed until it finishes (`raft.node` calls this *pending*). Commands wait for two reasons:
+from the moment it is proposed until it finishes (`raft.node.node` calls this *pending*). Commands wait for two
+reasons:
 
 1. Every command in flight delays later commands. So each client has a *quota* of *slots* in each Raft group, and a
    command in flight takes one slot. A client is *light* if it has few commands in flight, and *heavy* otherwise.

@@ -31,12 +31,11 @@ from msgspec import Struct
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-from ..applier import AppliedEntry
 from ..core.errors import NotLeading, ProposalRefused, TransferInProgress
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, NOT_OPEN, Index, NodeId, Role, Term
 from ..errors import OutcomeUnknown, Overloaded, RaftError, Reserved
-from ..peer_messages import (
+from ..messaging.peer_messages import (
     FORWARD_BYTES_MAX,
     FORWARD_COMMANDS_MAX,
     REFUSED_NOT_LEADING,
@@ -46,6 +45,7 @@ from ..peer_messages import (
     Forward,
     ForwardReply,
 )
+from ..runtime.applier import AppliedEntry
 from .deadlines import RECHECK_MS, Extension, is_extended
 
 Send = Callable[[Forward | ForwardReply], bool]

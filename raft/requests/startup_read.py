@@ -2,7 +2,7 @@
 
 The disk does not store the commit index, and the group may have committed more entries while the node was down.
 Until the read completes, the state machine may have old settings and an old log version (the set of commands that
-the group supports, see `raft.versions`).
+the group supports, see `raft.group.versions`).
 """
 
 import asyncio
@@ -10,9 +10,9 @@ from sys import maxsize
 from typing import Protocol
 
 from ..core.types import NO_NODE
+from ..group.versions import Versions
 from ..hooks import CURRENT_TOPIC
 from ..node_view import NodeView
-from ..versions import Versions
 from .read_index import ReadIndexClient
 
 #: Maximum time to wait for the leader to raise the log version. An unreachable member can prevent that indefinitely.

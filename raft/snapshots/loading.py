@@ -14,8 +14,8 @@ from random import Random
 from typing import Protocol
 
 from ..config import NodeConfig
+from ..core.admission_state import AdmissionState
 from ..core.raft import RaftCore
-from ..core.standing import Standing
 from ..core.types import NO_NODE, Configuration, Index, SnapshotMeta
 from ..errors import StillLoading
 from ..node_view import NodeView
@@ -35,7 +35,7 @@ class _Node(NodeView, Protocol):
 
 
 def recovered_core(
-    config: NodeConfig, recovered: Recovered, standing: Standing | None, now_ms: int, random: Random
+    config: NodeConfig, recovered: Recovered, admission: AdmissionState | None, now_ms: int, random: Random
 ) -> RaftCore:
     return RaftCore(
         config.core,
@@ -45,7 +45,7 @@ def recovered_core(
         hard_state=recovered.hard_state,
         snapshot=recovered.snapshot,
         entries=recovered.entries,
-        standing=standing,
+        admission=admission,
     )
 
 

@@ -6,8 +6,8 @@ these payloads it may delete. The chunks stay in memory, because the disk may be
 
 from pathlib import Path
 
+from ..messaging.peer_messages import SnapshotChunk
 from ..payload_refs import Manifest
-from ..peer_messages import SnapshotChunk
 from ..storage import CorruptSnapshot
 from ..storage.snapshot_file import read_manifest
 

@@ -25,22 +25,22 @@ from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.threads import Queue
+from mufakat_server.common.yielding import PAUSE_SECONDS, in_fair_slices, in_slices
 
 from ..core import catching_up, snapshotting
 from ..core.messages import InstallSnapshot
 from ..core.types import Index, SnapshotMeta
-from ..disk import DiskClosed
-from ..disk_limits import DiskUsage
 from ..hooks import DROPPED_TOPIC
+from ..messaging.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..node_view import NodeView
 from ..payload_refs import Manifest
 from ..payloads.keeper import PayloadKeeper, StatePayloads
 from ..payloads.reading import PayloadReader
 from ..payloads.verifying import PayloadVerifier
-from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..requests.proposals import Proposals
 from ..storage import Storage, StorageError
-from ..yielding import PAUSE_SECONDS, in_fair_slices, in_slices
+from ..storage.disk_limits import DiskUsage
+from ..storage.disk_queue import DiskClosed
 from .freeing import OldState
 from .interval import interval_after
 from .transfer import SnapshotReceiving, SnapshotSending

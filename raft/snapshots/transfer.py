@@ -27,12 +27,12 @@ from mufakat_server.common.telemetry.logs import get_logger
 from ..core import snapshotting
 from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply
 from ..core.types import NodeId, SnapshotMeta
+from ..messaging.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..node_view import NodeView
 from ..payload_refs import Manifest
 from ..payloads.copying import Lacking, PayloadCopy, lacking_in
 from ..payloads.keeper import Hold, PayloadKeeper, StartTask
 from ..payloads.reading import PayloadReader
-from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 from .snapshot_start import SnapshotStart
 

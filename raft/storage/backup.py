@@ -161,13 +161,13 @@ def verify_backup(path: Path, progress: Progress = no_progress, span: range | No
     return Backup(path, head, meta, end, tuple(pages), span)
 
 
-def backup_life(path: Path, span: range) -> tuple[str, str]:
+def backup_group_id(path: Path, span: range) -> tuple[str, str]:
     """Returns the group and its identity. Reads only the start of the backup, and raises like `verify_backup`."""
     with closing(REAL_FILES.open_readonly(path)) as file:
         head, view = _read_head(file, path, span)
         meta = next(read_snapshot(view, path))
     assert isinstance(meta, SnapshotMeta), "a snapshot starts with its metadata"
-    return head.group, meta.configuration.life
+    return head.group, meta.configuration.group_id
 
 
 def backup_chunks(path: Path, span: range | None = None) -> Iterator[bytes]:

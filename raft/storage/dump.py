@@ -245,8 +245,8 @@ def _describe(record: Record, describe_entry: DescribeEntry) -> str:
 def _meta(meta: SnapshotMeta) -> str:
     configuration = meta.configuration
     learners = f", learners {' '.join(configuration.learners)}" if configuration.learners else ""
-    life = f", life {configuration.life}" if configuration.life else ""
+    group_id = f", life {configuration.group_id}" if configuration.group_id else ""
     return (
         f"{meta.index}@{meta.term}, time {meta.time_ms}, voters {' '.join(configuration.voters) or 'none'}"
-        f"{learners}{life}"
+        f"{learners}{group_id}"
     )

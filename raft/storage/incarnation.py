@@ -21,8 +21,8 @@ from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
+from ..core.admission_state import AdmissionState
 from ..core.membership import decode_configuration
-from ..core.standing import Standing
 from ..core.types import EntryKind
 from ..state_machine import FIRST_VERSION, VERSION_0
 from .errors import CorruptStorage
@@ -31,11 +31,11 @@ from .reading import Recovered
 
 INCARNATION_NAME = "INCARNATION"
 JOINING_NAME = "JOINING"
-LIFE_NAME = "LIFE"
+GROUP_ID_NAME = "LIFE"
 VERSION_NAME = "VERSION"
 _INCARNATION = re.compile(rb"[0-9a-f]{32}")
 _JOINING = re.compile(rb"empty|reverted")
-_LIFE = re.compile(rb"[!-~]{1,60}")
+_GROUP_ID = re.compile(rb"[!-~]{1,60}")
 _VERSION = re.compile(rb"%d|%d" % (VERSION_0, FIRST_VERSION))
 
 #: Maximum number of bytes to read. A valid file is never longer.
@@ -109,32 +109,32 @@ def save_joining(directory: Path, joining: str, *, files: Files = REAL_FILES) ->
         files.sync_directory(directory)
 
 
-def load_standing(
+def load_admission(
     directory: Path, recovered: Recovered, *, files: Files = REAL_FILES, random: Random = SYSTEM_RANDOM
-) -> Standing:
+) -> AdmissionState:
     """Reads the files INCARNATION, LIFE and JOINING. See `take_incarnation` for arguments and errors."""
     incarnation = take_incarnation(directory, fresh=recovered.fresh, files=files, random=random)
-    saved = load_life(directory, fresh=recovered.fresh, files=files)
+    saved = load_group_id(directory, fresh=recovered.fresh, files=files)
     joining = read_line(files, directory / JOINING_NAME, _JOINING)
-    return Standing(incarnation, _life_of(recovered, saved), joining, has_had_entries=bool(saved))
+    return AdmissionState(incarnation, _group_id_of(recovered, saved), joining, has_had_entries=bool(saved))
 
 
-def _life_of(recovered: Recovered, saved: str) -> str:
+def _group_id_of(recovered: Recovered, saved: str) -> str:
     """The log takes precedence over the file, which may be left from another log or be written before the entry."""
-    if recovered.snapshot is not None and recovered.snapshot.configuration.life:
-        return recovered.snapshot.configuration.life
+    if recovered.snapshot is not None and recovered.snapshot.configuration.group_id:
+        return recovered.snapshot.configuration.group_id
     changes = (entry for entry in recovered.entries if entry.kind is EntryKind.CONFIGURATION)
-    return saved if saved and any(decode_configuration(entry.data).life == saved for entry in changes) else ""
+    return saved if saved and any(decode_configuration(entry.data).group_id == saved for entry in changes) else ""
 
 
-def load_life(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> str:
+def load_group_id(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> str:
     """Returns the stored group identity, or an empty string. See `take_incarnation` for arguments and errors."""
-    return "" if fresh else read_line(files, directory / LIFE_NAME, _LIFE)
+    return "" if fresh else read_line(files, directory / GROUP_ID_NAME, _GROUP_ID)
 
 
-def save_life(directory: Path, life: str, *, files: Files = REAL_FILES) -> None:
+def save_group_id(directory: Path, group_id: str, *, files: Files = REAL_FILES) -> None:
     """Stores the group identity durably. Raises OSError."""
-    write_line(files, directory / LIFE_NAME, life)
+    write_line(files, directory / GROUP_ID_NAME, group_id)
 
 
 def load_initial_version(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> int:

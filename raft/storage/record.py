@@ -17,7 +17,7 @@
     SNAPSHOT      u64 index, u64 term, u64 time_ms, u16 voters, u16 learners, then each id as a string (u8 length
                   and UTF-8). Three optional parts follow. Empty parts at the end are omitted:
                   (1) u16 counts of addresses and of incarnations (data directory ids), then (node, value) strings;
-                  (2) the group identity `life` as a string; (3) u32 lease_ms
+                  (2) the group identity `group_id` as a string; (3) u32 lease_ms
     RESET         like SNAPSHOT; discards all earlier entries
     SEAL          empty
     CHUNK         u64 chunk number (from 0), snapshot data
@@ -30,7 +30,7 @@ Integers are little-endian and unsigned. Every file has a 16-byte header before 
 
     0       8     magic     "MUFAKWAL", "MUFAKSNP", "MUFAKBAK" or "MUFAKPAY"
     8       4     version   format version: 3 for a payload file or a file with a PAGE record, 2 if its SNAPSHOT
-                            record has `life` or `lease_ms`, otherwise 1
+                            record has `group_id` or `lease_ms`, otherwise 1
     12      4     seed      checksum seed. In a log it is random, so clients cannot send data that looks like a valid
                             record. In a snapshot it is the CRC-32 of the SNAPSHOT body, so the file is reproducible.
 
@@ -267,7 +267,7 @@ def encode_meta(meta: SnapshotMeta) -> bytes:
         parts.append(_PAIRS.pack(len(addresses), len(incarnations)))
         parts += (_encode_text(text) for pair in (*addresses, *incarnations) for text in pair)
     if later:
-        parts.append(_encode_text(configuration.life))
+        parts.append(_encode_text(configuration.group_id))
     if configuration.lease_ms:
         parts.append(_LEASE.pack(configuration.lease_ms))
     return b"".join(parts)
@@ -275,7 +275,7 @@ def encode_meta(meta: SnapshotMeta) -> bytes:
 
 def _encode_text(text: str) -> bytes:
     encoded = text.encode()
-    assert len(encoded) <= TEXT_BYTES_MAX, f"{len(encoded)} bytes of id, address, incarnation or life"
+    assert len(encoded) <= TEXT_BYTES_MAX, f"{len(encoded)} bytes of id, address, incarnation or identity"
     return bytes((len(encoded),)) + encoded
 
 
@@ -285,7 +285,7 @@ def decode_meta(body: bytes) -> SnapshotMeta:
     ids, position = _decode_texts(body, _META.size, voters + learners)
     addresses: Pairs = ()
     incarnations: Pairs = ()
-    life = ""
+    group_id = ""
     lease_ms = 0
     if position < len(body):
         counts = _PAIRS.unpack_from(body, position)
@@ -293,13 +293,15 @@ def decode_meta(body: bytes) -> SnapshotMeta:
         pairs = tuple(zip(texts[::2], texts[1::2], strict=True))
         addresses, incarnations = pairs[: counts[0]], pairs[counts[0] :]
     if position < len(body):
-        [life], position = _decode_texts(body, position, 1)
+        [group_id], position = _decode_texts(body, position, 1)
     if position < len(body):
         (lease_ms,) = _LEASE.unpack_from(body, position)
         position += _LEASE.size
     if position != len(body):
         raise MalformedBody("snapshot: bytes left over")
-    configuration = Configuration(tuple(ids[:voters]), tuple(ids[voters:]), addresses, incarnations, life, lease_ms)
+    configuration = Configuration(
+        tuple(ids[:voters]), tuple(ids[voters:]), addresses, incarnations, group_id, lease_ms
+    )
     return SnapshotMeta(index, term, time_ms, configuration)
 
 

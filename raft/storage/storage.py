@@ -1,7 +1,7 @@
 """Opens the data directory of one group, with its log, snapshots and payloads, under an exclusive lock.
 
-`open_storage` recovers the directory and returns a `Storage`. The disk thread (raft/disk.py) writes and compacts
-the log. A second thread saves and receives snapshot files and payload files.
+`open_storage` recovers the directory and returns a `Storage`. The disk thread (raft/storage/disk_queue.py) writes and
+compacts the log. A second thread saves and receives snapshot files and payload files.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

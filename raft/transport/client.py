@@ -30,14 +30,12 @@ from mufakat_server.common.net.keepalive import probe_when_quiet, set_tcp_option
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import WireError
 
-from ..cluster_id import ClusterId
+from ..admission.cluster_id import ClusterId
+from ..admission.group_identity import is_group_id
 from ..core.messages import AppendEntries, AppendEntriesReply, ReadIndex, RequestVote
 from ..core.types import NodeId
-from ..group_identity import is_life
-from ..membership import CHANGE_SECONDS_MAX
-from ..node import RaftNode
-from ..payload_refs import Listed
-from ..peer_messages import (
+from ..group.membership import CHANGE_SECONDS_MAX
+from ..messaging.peer_messages import (
     Beacon,
     Forward,
     MemberChange,
@@ -47,6 +45,8 @@ from ..peer_messages import (
     SnapshotChunkReply,
     TransferReply,
 )
+from ..node.node import RaftNode
+from ..payload_refs import Listed
 from ..reporting.observers import UNOBSERVED, Observers
 from .codec import (
     FRAME_HEAD_BYTES,
@@ -113,7 +113,7 @@ class PeerLink:
         url: the URL of the peer's listener, such as `http://127.0.0.1:18001`.
         tls: the TLS settings, or None for plain connections.
         headers: the headers that identify this node in every request (`raft.transport.identity`).
-        lives: returns the *group identity* of each group: the id of its log. Restoring a backup creates a new id.
+        group_ids: returns the *group identity* of each group: the id of its log. Restoring a backup creates a new id.
         cluster: this node's cluster id.
         is_trusted: takes `(group, peer, response headers)`. Returns False if the peer's data directory is not the one
             that the group has recorded for it. Replies from a peer whose disk was replaced must not count.
@@ -127,7 +127,7 @@ class PeerLink:
         headers: Mapping[str, str],
         receivers: Mapping[str, RaftNode],
         is_trusted: Callable[[str, NodeId, Mapping[str, str]], bool],
-        lives: Callable[[], Mapping[str, str]] = dict,
+        group_ids: Callable[[], Mapping[str, str]] = dict,
         cluster: ClusterId | None = None,
         timeouts: PeerTimeouts | None = None,
         partition: Partition | None = None,
@@ -142,7 +142,7 @@ class PeerLink:
         self._partition = partition or Partition(self._timeouts)
         self.url = url
         self._headers = headers
-        self._lives = lives
+        self._group_ids = group_ids
         self._cluster = cluster or ClusterId()
         self._receivers = receivers
         self._is_trusted = is_trusted
@@ -257,13 +257,13 @@ class PeerLink:
 
     def _send_identity(self, stream: Stream) -> None:
         """Sends this node's group identities and cluster id to the peer, if they have changed."""
-        lives, cluster = self._lives(), self._cluster.id
-        now = identity_frame(lives, cluster)
+        group_ids, cluster = self._group_ids(), self._cluster.id
+        now = identity_frame(group_ids, cluster)
         if now != self._sent_identity:
             self._sent_identity = now
             stream.write(TEXT, now.encode())
         # Once all group identities are known, they never change. `flush` then has to watch only the cluster id.
-        self._final_cluster_id = cluster if all(map(is_life, lives.values())) else None
+        self._final_cluster_id = cluster if all(map(is_group_id, group_ids.values())) else None
 
     def on_peer_streams(self, count: int) -> None:
         """Records that the number of streams from the peer to this node has changed to `count`."""
@@ -402,7 +402,7 @@ class PeerLink:
         return True
 
     def _current_headers(self) -> dict[str, str]:
-        return changing_headers(self._lives(), self._cluster.id)
+        return changing_headers(self._group_ids(), self._cluster.id)
 
     # Stream
 

@@ -34,9 +34,8 @@ from ..core.messages import (
     TimeoutNow,
 )
 from ..core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
-from ..message_limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
-from ..payload_refs import LENGTH_SHIFT, Listed
-from ..peer_messages import (
+from ..messaging.limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
+from ..messaging.peer_messages import (
     FETCH_BYTES_MAX,
     Beacon,
     Forward,
@@ -48,6 +47,7 @@ from ..peer_messages import (
     SnapshotChunkReply,
     TransferReply,
 )
+from ..payload_refs import LENGTH_SHIFT, Listed
 from ..state_machine import FIRST_VERSION
 
 
@@ -61,7 +61,7 @@ class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):
     learners: tuple[NodeId, ...]
     addresses: tuple[tuple[NodeId, str], ...]
     incarnations: tuple[tuple[NodeId, str], ...]
-    life: str = ""
+    group_id: str = ""
     lease_ms: int = 0
 
 
@@ -141,7 +141,7 @@ def _snapshot_to_list(snapshot: SnapshotMeta) -> list[Any]:
         configuration.addresses,
         configuration.incarnations,
         # Omit the newer fields unless they are set. They are set only if all members can read them.
-        *([configuration.life] if configuration.needs_later_version else []),
+        *([configuration.group_id] if configuration.needs_later_version else []),
         *([configuration.lease_ms] if configuration.lease_ms else []),
     ]
 

@@ -4,10 +4,10 @@
     X-Mufakat-Node          the node id
     X-Mufakat-Address       the node's host:port for clients, so that a peer that does not know the node can reply
     X-Mufakat-Incarnations  <group>=<id>,...: for each Raft group, the random id of its data directory (*incarnation*)
-    X-Mufakat-Lives         <group>=<id>,...: for each Raft group, the id of its log (*group identity* or *life*).
+    X-Mufakat-Lives         <group>=<id>,...: for each Raft group, the id of its log (*group identity*).
                             All members share this id. Restoring a backup creates a new id.
     X-Mufakat-Known         the newest version of the log's command format that the node supports; only in requests
-    X-Mufakat-Cluster       the cluster id, if known (`raft.cluster_id`); also in error responses
+    X-Mufakat-Cluster       the cluster id, if known (`raft.admission.cluster_id`); also in error responses
     X-Mufakat-Invites       only in a join reply, and only if `JoinReply.invites` is true
 
 Peers send most messages over a long-lived WebSocket (*stream*). Group identities and the cluster id can change while
@@ -21,18 +21,18 @@ from dataclasses import dataclass, field
 
 from mufakat_server.common.settings.config import PEER_PORT_OFFSET
 
+from ..admission.cluster_id import ClusterId
+from ..admission.group_identity import UNKNOWN_GROUP_ID, is_group_id
 from ..admission.trust import does_reply_count, is_request_accepted
-from ..cluster_id import ClusterId
 from ..core.types import NodeId
-from ..group_identity import UNKNOWN_LIFE, is_life
-from ..node import RaftNode
+from ..node.node import RaftNode
 from ..state_machine import FIRST_VERSION
 
 AUTHORIZATION_HEADER = "Authorization"
 NODE_HEADER = "X-Mufakat-Node"
 ADDRESS_HEADER = "X-Mufakat-Address"
 INCARNATIONS_HEADER = "X-Mufakat-Incarnations"
-LIVES_HEADER = "X-Mufakat-Lives"
+GROUP_IDS_HEADER = "X-Mufakat-Lives"
 KNOWN_HEADER = "X-Mufakat-Known"
 CLUSTER_HEADER = "X-Mufakat-Cluster"
 INVITES_HEADER = "X-Mufakat-Invites"
@@ -51,7 +51,7 @@ class Identity:
     #: The id of each group's data directory.
     incarnations: dict[str, str]
     #: Returns the current identity of each group.
-    lives: Callable[[], Mapping[str, str]] = dict
+    group_ids: Callable[[], Mapping[str, str]] = dict
     cluster: ClusterId = field(default_factory=ClusterId)
     #: The highest log version that this node supports.
     known: int = FIRST_VERSION
@@ -69,14 +69,14 @@ class Identity:
         }
 
     def answer_headers(self) -> dict[str, str]:
-        changing = changing_headers(self.lives(), self.cluster.id)
+        changing = changing_headers(self.group_ids(), self.cluster.id)
         return {NODE_HEADER: self.node, INCARNATIONS_HEADER: encode_groups(self.incarnations), **changing}
 
 
 class PeerClaims:
     """The information that a peer has sent about itself: data directories, group identities, cluster and version."""
 
-    __slots__ = ("_incarnations", "_lives", "_verdicts", "cluster", "known")
+    __slots__ = ("_group_ids", "_incarnations", "_verdicts", "cluster", "known")
 
     def __init__(self, headers: Mapping[str, str]) -> None:
         #: The peer's cluster id, or "" if it sent no id.
@@ -84,15 +84,15 @@ class PeerClaims:
         #: The highest log version that the peer supports.
         self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
-        self._lives = _decode(headers.get(LIVES_HEADER, ""))
+        self._group_ids = _decode(headers.get(GROUP_IDS_HEADER, ""))
         #: Group -> (Raft configuration, leader, result of `verdicts`). The result stays valid while the first two
         #: are unchanged.
         self._verdicts: dict[str, tuple[object, NodeId, tuple[bool, bool]]] = {}
 
     def update(self, frame: str) -> None:
         """Updates the group identities and the cluster id from a text frame of the stream."""
-        self._lives = _decode(frame)
-        self.cluster = self._lives.pop(_CLUSTER, self.cluster)
+        self._group_ids = _decode(frame)
+        self.cluster = self._group_ids.pop(_CLUSTER, self.cluster)
         self._verdicts.clear()
 
     def verdicts(self, node: RaftNode, peer: NodeId) -> tuple[bool, bool]:
@@ -102,16 +102,19 @@ class PeerClaims:
         before = self._verdicts.get(node.group)
         if before is not None and before[0] is configuration and before[1] == leader:
             return before[2]
-        incarnation, life = self.of(node.group)
-        verdicts = is_request_accepted(core, peer, incarnation, life), does_reply_count(core, peer, incarnation, life)
+        incarnation, group_id = self.of(node.group)
+        verdicts = (
+            is_request_accepted(core, peer, incarnation, group_id),
+            does_reply_count(core, peer, incarnation, group_id),
+        )
         # Without two final identities, the result depends on more than the configuration and the leader.
-        if is_life(life) and is_life(node.life):
+        if is_group_id(group_id) and is_group_id(node.group_id):
             self._verdicts[node.group] = (configuration, leader, verdicts)
         return verdicts
 
     def of(self, group: str) -> tuple[str, str]:
         """Returns the peer's incarnation and group identity for `group`. A missing value is ""."""
-        return self._incarnations.get(group, ""), self._lives.get(group, UNKNOWN_LIFE)
+        return self._incarnations.get(group, ""), self._group_ids.get(group, UNKNOWN_GROUP_ID)
 
 
 def encode_groups(by_group: Mapping[str, str]) -> str:
@@ -119,15 +122,15 @@ def encode_groups(by_group: Mapping[str, str]) -> str:
     return ",".join(f"{group}={value}" for group, value in sorted(by_group.items()))
 
 
-def changing_headers(lives: Mapping[str, str], cluster: str) -> dict[str, str]:
+def changing_headers(group_ids: Mapping[str, str], cluster: str) -> dict[str, str]:
     """Returns the headers that can change while a node runs."""
-    headers = {LIVES_HEADER: encode_groups(lives)}
+    headers = {GROUP_IDS_HEADER: encode_groups(group_ids)}
     return {**headers, CLUSTER_HEADER: cluster} if cluster else headers
 
 
-def identity_frame(lives: Mapping[str, str], cluster: str) -> str:
+def identity_frame(group_ids: Mapping[str, str], cluster: str) -> str:
     """Returns the group identities and the cluster id as a text frame for a stream."""
-    return encode_groups({**lives, _CLUSTER: cluster} if cluster else lives)
+    return encode_groups({**group_ids, _CLUSTER: cluster} if cluster else group_ids)
 
 
 def _decode(header: str) -> dict[str, str]:

@@ -20,7 +20,7 @@ from mufakat_server.common.telemetry.logs import get_logger
 
 from ..core.messages import AppendEntries
 from ..core.types import EntryKind
-from ..peer_messages import Beacon, Forward, PeerMessage
+from ..messaging.peer_messages import Beacon, Forward, PeerMessage
 from .stream import Stream
 from .timeouts import PeerTimeouts
 

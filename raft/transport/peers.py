@@ -24,9 +24,7 @@ from ..admission import trust
 from ..admission.messages import EMPTY, OTHER_CLUSTER, JoinReply, JoinRequest
 from ..core.types import Configuration, NodeId
 from ..hooks import CONFIGURATION_TOPIC, TIMEOUTS_TOPIC
-from ..node import RaftNode
-from ..payload_refs import Listed
-from ..peer_messages import (
+from ..messaging.peer_messages import (
     Beacon,
     MemberChange,
     MemberChangeReply,
@@ -35,7 +33,9 @@ from ..peer_messages import (
     SnapshotChunkReply,
     TransferReply,
 )
-from ..queries import BEACONS_SINCE
+from ..messaging.queries import BEACONS_SINCE
+from ..node.node import RaftNode
+from ..payload_refs import Listed
 from ..reporting.observers import UNOBSERVED, Observers
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
@@ -95,8 +95,8 @@ class Peers:
         self._streams: dict[NodeId, list[PeerClaims]] = {}
         #: By peer: the address that it reported when it last opened a stream.
         self._named: dict[NodeId, str] = {}
-        #: The peers whose release is new enough to send group identities (*lives*): the ids of the groups' logs.
-        self._sends_lives: set[NodeId] = set()
+        #: The peers whose release is new enough to send group identities: the ids of the groups' logs.
+        self._sends_group_ids: set[NodeId] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
 
@@ -124,7 +124,7 @@ class Peers:
                 peer=peer,
                 url=wanted[peer],
                 headers=self.identity.request_headers(),
-                lives=self.identity.lives,
+                group_ids=self.identity.group_ids,
                 cluster=self.identity.cluster,
                 receivers=self.nodes,
                 observers=self._observers,
@@ -152,11 +152,11 @@ class Peers:
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
 
-    def stream_opened(self, peer: NodeId, claims: PeerClaims, address: str, *, sends_lives: bool) -> None:
+    def stream_opened(self, peer: NodeId, claims: PeerClaims, address: str, *, sends_group_ids: bool) -> None:
         """Registers an incoming stream from `peer`, with the identity and the address that the peer sent."""
         self._streams.setdefault(peer, []).append(claims)
         self._named[peer] = address
-        (self._sends_lives.add if sends_lives else self._sends_lives.discard)(peer)
+        (self._sends_group_ids.add if sends_group_ids else self._sends_group_ids.discard)(peer)
         if peer not in self.links:
             self.sync()
         self._update_link(peer)
@@ -181,9 +181,9 @@ class Peers:
                 link.send(REPORTS, Beacon(self.identity.node, peer, b"", body))
                 link.flush()
 
-    def knows_lives(self, peer: NodeId) -> bool:
+    def knows_group_ids(self, peer: NodeId) -> bool:
         """Returns True if `peer` is connected and its release supports group identities."""
-        return peer in self._streams and peer in self._sends_lives
+        return peer in self._streams and peer in self._sends_group_ids
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
         """Returns the newest log version that `peer` supports, or None if it is disconnected or has a new disk.
@@ -196,7 +196,7 @@ class Peers:
     def _update_link(self, peer: NodeId) -> None:
         link = self.links.get(peer)
         if link is not None:
-            link.supports_time = self.knows_lives(peer)
+            link.supports_time = self.knows_group_ids(peer)
             link.on_peer_streams(len(self._streams.get(peer, ())))
 
     async def close(self) -> None:
@@ -226,9 +226,9 @@ class Peers:
         node = self.nodes.get(group)
         if node is None:
             return False
-        incarnation, life = PeerClaims(headers).of(group)
-        trust.meet(node.core, peer, incarnation, life)
-        return trust.does_reply_count(node.core, peer, incarnation, life)
+        incarnation, group_id = PeerClaims(headers).of(group)
+        trust.meet(node.core, peer, incarnation, group_id)
+        return trust.does_reply_count(node.core, peer, incarnation, group_id)
 
 
 class HttpTransport:
@@ -301,7 +301,7 @@ class JoinClient:
 
     async def _ask(self, group: str, endpoint: Endpoint, address: str, data: bytes) -> JoinReply | None:
         url = f"{endpoint.url}/raft/{group}/admission"
-        headers = changing_headers(self._identity.lives(), self._identity.cluster.id)
+        headers = changing_headers(self._identity.group_ids(), self._identity.cluster.id)
         try:
             async with self._session.post(url, data=data, headers=headers, **endpoint.options) as response:
                 body = await response.read()

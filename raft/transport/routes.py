@@ -6,7 +6,7 @@
     POST /raft/{group}/payloads          keys and references -> the payloads that this node has
     POST /raft/{group}/members           MemberChange for the leader -> its outcome
     POST /raft/{group}/transfer          the id of a successor, sent to the leader -> TransferReply
-    POST /raft/{group}/inquiry           a service's query or probe -> its reply (`raft.queries`)
+    POST /raft/{group}/inquiry           a service's query or probe -> its reply (`raft.messaging.queries`)
     POST /raft/{group}/admission         JoinRequest -> JoinReply; also open to nodes that are not members
     GET  /raft/namesake                  200 if the sender is this process, else 409 (`raft.transport.duplicate_id`)
     GET  /raft/stream                    one-way WebSocket: binary frames with messages, and text frames with the
@@ -31,8 +31,8 @@ from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX, WireError
 
-from .. import joining, leadership
-from ..admission import trust
+from ..admission import joining, trust
+from ..admission.group_identity import described_group_id
 from ..core.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -43,12 +43,12 @@ from ..core.messages import (
     RequestVoteReply,
 )
 from ..core.types import NodeId
-from ..disk import DiskClosed
 from ..errors import RaftError
-from ..group_identity import described_life
-from ..node import RaftNode
-from ..peer_messages import Beacon
+from ..group import leadership
+from ..messaging.peer_messages import Beacon
+from ..node.node import RaftNode
 from ..state_machine import VERSION_0
+from ..storage.disk_queue import DiskClosed
 from . import duplicate_id
 from .codec import (
     decode,
@@ -70,8 +70,8 @@ from .identity import (
     ADDRESS_HEADER,
     AUTHORIZATION_HEADER,
     CLUSTER_HEADER,
+    GROUP_IDS_HEADER,
     INVITES_HEADER,
-    LIVES_HEADER,
     NODE_HEADER,
     PeerClaims,
 )
@@ -200,11 +200,11 @@ class PeerListener:
         if asked.node != peer:
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
-        life = claims.of(node.group)[1]
+        group_id = claims.of(node.group)[1]
         # Only a release of log version 0 omits this header. Such a node is rejected and told to upgrade.
-        is_version0 = LIVES_HEADER not in request.headers
+        is_version0 = GROUP_IDS_HEADER not in request.headers
         known = VERSION_0 if is_version0 else claims.known
-        reply = await joining.answer(node, asked, life, known=known)
+        reply = await joining.answer(node, asked, group_id, known=known)
         response = self._answer(encode_admission_reply(reply, to_version0=is_version0))
         if reply.invites:
             response.headers[INVITES_HEADER] = "1"
@@ -223,9 +223,9 @@ class PeerListener:
         transport = request.transport
         assert transport is not None, "the handshake has just succeeded"
         stream = Stream(transport, partial(self._on_message, peer, claims))
-        sends_lives = LIVES_HEADER in request.headers
+        sends_group_ids = GROUP_IDS_HEADER in request.headers
         address = request.headers.get(ADDRESS_HEADER, "")
-        self._peers.stream_opened(peer, claims, address, sends_lives=sends_lives)
+        self._peers.stream_opened(peer, claims, address, sends_group_ids=sends_group_ids)
         try:
             connection = transport.get_extra_info("socket")
             with self._peers.timeouts.watching(connection), self._peers.partition.watching(stream):
@@ -267,7 +267,7 @@ class PeerListener:
             if not counts and type(message) is ReadIndex:
                 # This request confirms the leader, like a reply.
                 continue
-            if not node.core.standing.life:
+            if not node.core.admission.group_id:
                 trust.meet(node.core, peer, *claims.of(group), message)
             if type(message) is Beacon:
                 node.peers.on_beacon(message)
@@ -354,18 +354,18 @@ class PeerListener:
         return web.Response(body=body, content_type=CONTENT_TYPE, headers=self._peers.identity.answer_headers())
 
     def _accepts(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> bool:
-        incarnation, life = claims.of(node.group)
-        if trust.is_request_accepted(node.core, peer, incarnation, life):
+        incarnation, group_id = claims.of(node.group)
+        if trust.is_request_accepted(node.core, peer, incarnation, group_id):
             return True
-        mismatch = (node.group, peer, life)
-        if mismatch not in self._logged_mismatches and trust.is_foreign(node.core, peer, incarnation, life):
+        mismatch = (node.group, peer, group_id)
+        if mismatch not in self._logged_mismatches and trust.is_foreign(node.core, peer, incarnation, group_id):
             self._logged_mismatches.add(mismatch)
             logger.warning(
                 "peer's data has a different group identity; its requests are rejected",
                 group=node.group,
                 peer=peer,
-                its=described_life(life),
-                ours=described_life(node.life),
+                its=described_group_id(group_id),
+                ours=described_group_id(node.group_id),
             )
         return False
 

@@ -9,7 +9,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mufakat_server.common.settings.tokens import narrowed
-from mufakat_server.raft.yielding import in_slices
+from mufakat_server.common.yielding import in_slices
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ

@@ -234,7 +234,7 @@ def restore_command(
             argument = file if file == STANDARD_STREAM else str((path if _is_folder(file) else Path(file)).absolute())
             restore_cluster(home, path, topology or "", group=group, argument=argument)
         else:
-            restore_node(path, Path(parse_folder(str(data_dir))), cluster, life=life, name=group)
+            restore_node(path, Path(parse_folder(str(data_dir))), cluster, group_id=life, name=group)
 
 
 COMMANDS = (backup_command, verify_command, restore_command)

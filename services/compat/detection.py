@@ -8,12 +8,12 @@ So call `mark_version0_logs` before you create PROCESS. It records the version i
 from pathlib import Path
 
 from mufakat_server.common.settings.parsers import GROUPS
+from mufakat_server.raft.admission.group_identity import is_restored
 from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.group_identity import is_restored
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage.files import Files, RealFiles
 from mufakat_server.raft.storage.incarnation import (
-    LIFE_NAME,
+    GROUP_ID_NAME,
     VERSION_NAME,
     load_initial_version,
     save_initial_version,
@@ -55,7 +55,7 @@ def beginning_of(
         OSError: a disk operation failed.
     """
     files = files if files is not None else RealFiles()
-    if snapshot is not None and is_restored(snapshot.configuration.life):
+    if snapshot is not None and is_restored(snapshot.configuration.group_id):
         # The log was restored from a backup. `fc3f489` cannot restore backups, so a later release began this log.
         return FIRST_VERSION
     if not has_process_file and _is_unmarked(files, directory):
@@ -69,4 +69,4 @@ def _is_unmarked(files: Files, directory: Path) -> bool:
         names = files.names(directory)
     except NotADirectoryError:
         return False
-    return bool(segment_sequences(names)) and LIFE_NAME not in names and VERSION_NAME not in names
+    return bool(segment_sequences(names)) and GROUP_ID_NAME not in names and VERSION_NAME not in names

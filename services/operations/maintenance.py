@@ -15,13 +15,13 @@ from msgspec import Meta
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.yielding import in_slices
 from mufakat_server.raft.administration import Administration
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.payload_refs import Listed, Payload, in_groups, listed_in_all
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.backup import BACKUP_RECORD_BYTES, BackupEncoder, BackupHead
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
-from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, refused

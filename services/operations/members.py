@@ -15,7 +15,7 @@ from mufakat_server.common.settings.parsers import join_address, parse_address, 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError, TransferFailed
-from mufakat_server.raft.peer_messages import ADD, REMOVE, MemberChange
+from mufakat_server.raft.messaging.peer_messages import ADD, REMOVE, MemberChange
 from mufakat_server.services.base.api.answers import Answer, NotDone
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, refused, sentence_of

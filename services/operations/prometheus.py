@@ -16,10 +16,10 @@ from prometheus_client.exposition import choose_encoder
 from mufakat_server.common.names import Name, check_name
 from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily, Row
 from mufakat_server.common.telemetry.metrics import RPC_OPERATIONS, Metrics, Sample, Scrape
+from mufakat_server.common.yielding import in_slices
 from mufakat_server.raft.core.types import NO_NODE, NodeId
 from mufakat_server.raft.hooks import CURRENT_TOPIC
 from mufakat_server.raft.reporting.observers import Observers
-from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Operations, Text, get

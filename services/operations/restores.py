@@ -9,7 +9,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
-from mufakat_server.raft.group_identity import is_life, is_restored
+from mufakat_server.raft.admission.group_identity import is_group_id, is_restored
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
@@ -76,7 +76,7 @@ async def begin_restore(call: Call, body: BeginBody) -> Receiving:
     This is the first step of `mufakat restore`. Use that command, because each restore needs a new `life`, and all
     initial members must be prepared before one of them finishes.
     """
-    if not is_life(body.life) or not is_restored(body.life):
+    if not is_group_id(body.life) or not is_restored(body.life):
         raise bad_request("`life` is not the identity of a restored group. `mufakat restore` creates one.")
     restores = _restores(call, body.group)
     try:
@@ -141,7 +141,7 @@ async def undo_restore(call: Call, body: UndoBody) -> Restarting:
     members = node.configuration
     # The first leader appends an entry, and binds the disks to the ids.
     is_unused = node.status().last_index == body.index and not members.incarnations
-    if members.life != body.life or not is_restored(members.life) or not is_unused:
+    if members.group_id != body.life or not is_restored(members.group_id) or not is_unused:
         raise refused("restore_refused", f"This node has other data of `{body.group}` than that restore has written.")
     _of_process(call).undo(body.group, body.life, body.index)
     return Restarting(node=call.context.node_id)

@@ -341,7 +341,7 @@ def _group_status(context: NodeContext, group: str, found: "NodeStatus") -> Grou
     machine = context.nodes[group].machine
     further = {**asdict(found), "version": machine.version, "known": machine.known}
     further["vote"] = further["vote"] or None
-    further["life"] = further["life"] or None
+    further["life"] = further.pop("group_id") or None
     further["peer_lags"] = dict(found.replication_lags)
     further["uptime_s"] = further.pop("uptime_ms") / 1000
     health = asdict(_group_health(context, found))

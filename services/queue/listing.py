@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET, Meta, Struct
 
 from mufakat_server.common.settings.tokens import Prefixes, narrowed
-from mufakat_server.raft.yielding import in_slices
+from mufakat_server.common.yielding import in_slices
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.ranking import Cursor, first_after, format_cursor, parse_cursor
 

@@ -60,7 +60,7 @@ CALLS = {
     "aiohttp.web_protocol.RequestHandler._process_keepalive",
     "mufakat_server.common.net.listener.Listener._check_all",
     "mufakat._connection.websocket.WebSocketLink._check_timeouts",
-    "mufakat_server.raft.alarm.Alarm._on_timer",
+    "mufakat_server.raft.runtime.alarm.Alarm._on_timer",
     "mufakat_server.raft.health.monitor.Monitor._on_tick",
     "mufakat_server.raft.transport.stream.Stream._ping",
     "mufakat_server.services.protocols.http.stream.stream.Stream._ping",

@@ -44,7 +44,7 @@ def accepts(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def standing() -> dict[str, object]:
+def admission() -> dict[str, object]:
     # Do not probe the later nodes. If one of them is frozen, its backlog fills up and `accepts` blocks.
     leader = next(node_id for node_id, port in PORTS.items() if node_id == NODE_ID or accepts(port))
     return {
@@ -61,7 +61,7 @@ def standing() -> dict[str, object]:
 
 def earlier_status() -> dict[str, object]:
     told = {"ok": True, "id": NODE_ID, "node": NODE_ID, "version": "0.1.0", "uptime_s": 1.0, "warnings": []}
-    known = {key: value for key, value in standing().items() if key != "membership"}
+    known = {key: value for key, value in admission().items() if key != "membership"}
     return {**told, "members": dict(CLUSTER), "groups": dict.fromkeys(GROUPS, known), "not_ready": {}, "refused": {}}
 
 
@@ -88,7 +88,7 @@ def status() -> dict[str, object]:
         "redis": f"127.0.0.1:{REDIS_PORT}" if REDIS_PORT != "0" else None,
         "authentication": "MUFAKAT_AUTH_TOKENS" in os.environ,
         "members": dict(CLUSTER),
-        "groups": {group: standing() | {"ready": group not in reasons} for group in GROUPS if group not in refused},
+        "groups": {group: admission() | {"ready": group not in reasons} for group in GROUPS if group not in refused},
         "refused": refused,
         "not_ready": reasons,
         "sick": sick,

@@ -116,9 +116,9 @@ def test_single_node_can_be_restored_into_a_directory(tmp_path, capsys):
         restore_node(file, tmp_path / "n1", cluster)
     with pytest.raises(UsageError, match="--cluster"):
         restore_node(file, tmp_path / "n2", "n1")
-    restore_node(file, tmp_path / "n2", cluster, life=told[1])
+    restore_node(file, tmp_path / "n2", cluster, group_id=told[1])
     with pytest.raises(ClusterError, match="not the `--life` value of a restore of this backup"):
-        restore_node(file, tmp_path / "n3", cluster, life="l1")
+        restore_node(file, tmp_path / "n3", cluster, group_id="l1")
 
     snapshots = [path.read_bytes() for name in ("n1", "n2") for path in (tmp_path / name / "lock").glob("*.snapshot")]
     assert len(snapshots) == 2

@@ -34,8 +34,8 @@ def wait_on_disk(cluster: Cluster, node_id: str, group: str) -> None:
     """Waits until this node has all committed entries on disk. A commit only needs the disks of a majority."""
 
     def is_on_disk() -> bool:
-        standing = call(cluster.port(node_id), "/status")[1]["groups"][group]
-        return standing["durable_index"] >= standing["commit_index"]
+        admission = call(cluster.port(node_id), "/status")[1]["groups"][group]
+        return admission["durable_index"] >= admission["commit_index"]
 
     wait_until(is_on_disk)
 

@@ -38,7 +38,7 @@ def without_identity(servers, commands):
     servers.wait_ready("n1", "n2")
     wait_bound(servers, "n1", "n2")
     send(servers, "n1", "first")
-    assert lives(servers, "n1", "n2") == {None}
+    assert group_ids(servers, "n1", "n2") == {None}
 
 
 def send(servers, id, payload):
@@ -53,7 +53,7 @@ def status(servers, id):
     return servers.ask(id, "/status")["groups"]["queue"]
 
 
-def lives(servers, *ids):
+def group_ids(servers, *ids):
     return {status(servers, id)["life"] for id in ids}
 
 
@@ -79,8 +79,8 @@ def check_one_group(servers, sent):
     """Checks that all nodes have one identity and the messages, and that they outlive their leader."""
     servers.wait_ready(*NODES)
     wait_bound(servers, *NODES)
-    wait_until(lambda: None not in lives(servers, *NODES), what="all nodes have an identity")
-    assert len(lives(servers, *NODES)) == 1
+    wait_until(lambda: None not in group_ids(servers, *NODES), what="all nodes have an identity")
+    assert len(group_ids(servers, *NODES)) == 1
     assert [payloads(servers, id) for id in NODES] == [sent] * 3
 
     servers.kill(wait_until(lambda: status(servers, "n1")["leader"]))
@@ -97,7 +97,7 @@ def test_a_group_without_an_identity_is_upgraded_and_gets_its_third_node(servers
         servers.start(id)
         servers.wait_ready(id)
         send(servers, id, id)
-    assert lives(servers, "n1", "n2") == {None}
+    assert group_ids(servers, "n1", "n2") == {None}
 
     servers.start("n3")
 

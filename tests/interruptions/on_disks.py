@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from mufakat_server.raft.group_identity import is_restored
+from mufakat_server.raft.admission.group_identity import is_restored
 from mufakat_server.raft.storage import RecoveryUnfinished, StorageError
 from mufakat_server.raft.storage.files import REAL_FILES
 from mufakat_server.raft.storage.reading import read_directory
@@ -15,7 +15,7 @@ from mufakat_server.raft.storage.side_directories import check_recovered
 from mufakat_server.services.tools.launcher.backends import local
 from mufakat_server.services.tools.launcher.home import Record, new_cluster
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
-from mufakat_server.services.tools.offline.restore import is_empty, life_of
+from mufakat_server.services.tools.offline.restore import group_id_of, is_empty
 from tests.cluster.tools import GROUPS, NODES, free_port_offset
 from tests.services.backups import archive_of
 from tests.services.crash_injection import run_until
@@ -44,7 +44,7 @@ def content_of(directory):
         return "no snapshot"
     members = found.snapshot.configuration
     payloads = stored_in(directory) if found.manifest() else None
-    return members.voters, is_restored(members.life), found.snapshot.time_ms, len(found.entries), payloads
+    return members.voters, is_restored(members.group_id), found.snapshot.time_ms, len(found.entries), payloads
 
 
 def remove(*folders) -> None:
@@ -81,7 +81,8 @@ class OnLocalCluster(Scenario):
     def state(self):
         groups = {group: self.folders(group) for group in GROUPS}
         return {
-            group: ([*map(content_of, folders)], len({*map(life_of, folders)})) for group, folders in groups.items()
+            group: ([*map(content_of, folders)], len({*map(group_id_of, folders)}))
+            for group, folders in groups.items()
         }
 
     def check_in_between(self, state):

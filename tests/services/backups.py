@@ -13,13 +13,15 @@ from tests.services.sample_states import SAMPLE_COMMANDS, live
 #: Creation time of the sample backups, in milliseconds since the epoch.
 TAKEN_MS = 1_700_000_000_000
 #: Log position and configuration of the sample backups.
-PLACE = SnapshotMeta(99, 3, 60_000, Configuration(("node1", "node2"), life="g0006449c1d2e3f-9c0d1e77a1b2"))
+PLACE = SnapshotMeta(99, 3, 60_000, Configuration(("node1", "node2"), group_id="g0006449c1d2e3f-9c0d1e77a1b2"))
 
 
-def backup_of(group: str, life: str = PLACE.configuration.life, *, index: int = 99, is_empty: bool = False) -> bytes:
+def backup_of(
+    group: str, group_id: str = PLACE.configuration.group_id, *, index: int = 99, is_empty: bool = False
+) -> bytes:
     machine = SERVICES[group].replicated()
     live(machine, [] if is_empty else SAMPLE_COMMANDS[group][0], first_index=1)
-    place = replace(PLACE, index=index, configuration=replace(PLACE.configuration, life=life))
+    place = replace(PLACE, index=index, configuration=replace(PLACE.configuration, group_id=group_id))
     encoder = BackupEncoder(BackupHead(TAKEN_MS, group, "node1", "0.1.0"), place)
     return b"".join(encoder.pieces(machine.snapshot()))
 

@@ -12,13 +12,13 @@ from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Configuration, Role, SnapshotMeta
-from mufakat_server.raft.disk_limits import DiskUsage
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError
 from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC
-from mufakat_server.raft.pulse import Pulse
 from mufakat_server.raft.replica import LeaderLog, RaftReplica, RequestTimeouts, ServicePeers
 from mufakat_server.raft.reporting.status import NodeStatus
+from mufakat_server.raft.runtime.pulse import Pulse
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.raft.storage.disk_limits import DiskUsage
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES

@@ -7,27 +7,29 @@ from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.raft.storage import open_storage
-from mufakat_server.raft.storage.incarnation import save_life, take_incarnation
+from mufakat_server.raft.storage.incarnation import save_group_id, take_incarnation
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.operations.catalogue import SERVICES
 from tests.services.sample_states import SAMPLE_COMMANDS
 
 TERM = 7
-LIFE = "g0006449c1d2e3f-9c0d1e77a1b2"
+GROUP_ID = "g0006449c1d2e3f-9c0d1e77a1b2"
 MEMBERS = Configuration(
-    ("node1", "node2", "node3"), addresses=(("node1", "127.0.0.1:8001"), ("node2", "127.0.0.1:8002")), life=LIFE
+    ("node1", "node2", "node3"),
+    addresses=(("node1", "127.0.0.1:8001"), ("node2", "127.0.0.1:8002")),
+    group_id=GROUP_ID,
 )
 
 
 def entries_of(group: str, members: Configuration | None = MEMBERS) -> list[Entry]:
     """Returns a sample log from index 1: the configuration, the sample commands, a no-op and a time entry."""
-    life = SAMPLE_COMMANDS[group][0]
-    kinds = [(life[0][0], EntryKind.CONFIGURATION, encode_configuration(members))] if members is not None else []
-    for time_ms, command, key in life:
+    group_id = SAMPLE_COMMANDS[group][0]
+    kinds = [(group_id[0][0], EntryKind.CONFIGURATION, encode_configuration(members))] if members is not None else []
+    for time_ms, command, key in group_id:
         data = encode_command(command, idempotency_key=key, fingerprint=fingerprint(command) if key else None)
         kinds.append((time_ms, EntryKind.COMMAND, data))
-    last_ms = life[-1][0]
+    last_ms = group_id[-1][0]
     kinds += [(last_ms, EntryKind.NOOP, b""), (last_ms + 9_000, EntryKind.ADVANCE, b"")]
     return [Entry(number, TERM, *kind) for number, kind in enumerate(kinds, start=1)]
 
@@ -49,7 +51,7 @@ def write_disk(directory: Path, group: str, *, snapshot_at: int = 0, members: Co
     entries = entries_of(group, members)
     storage, recovered = open_storage(directory)
     take_incarnation(directory, fresh=recovered.fresh)
-    save_life(directory, LIFE)
+    save_group_id(directory, GROUP_ID)
     storage.write([Persist(HardState(TERM, "node2"), tuple(entries))])
     if snapshot_at:
         entry = entries[snapshot_at - 1]

@@ -62,10 +62,10 @@ SAMPLE_COMMANDS: dict[str, tuple[Life, Life]] = {
 }
 
 
-def live(machine: ReplicatedMachine, life: Life, *, first_index: int) -> list[tuple[Any, list]]:
+def live(machine: ReplicatedMachine, group_id: Life, *, first_index: int) -> list[tuple[Any, list]]:
     """Applies the commands and returns the result and the events of each."""
     told = []
-    for number, (time_ms, command, key) in enumerate(life):
+    for number, (time_ms, command, key) in enumerate(group_id):
         context = ApplyContext(first_index + number, time_ms)
         mark = None if key is None else fingerprint(command)
         data = encode_command(command, idempotency_key=key, fingerprint=mark)

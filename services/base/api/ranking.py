@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.raft.yielding import in_slices
+from mufakat_server.common.yielding import in_slices
 
 #: The sort key of an item: `(count, name)`, ascending. The count is negated to list the highest counts first.
 Cursor = tuple[int, str]

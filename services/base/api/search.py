@@ -6,7 +6,7 @@ A page ends after `LOOKED_AT_MAX` keys, even if no key matched. So a page can be
 from collections.abc import Callable, Iterator
 
 from mufakat_server.common.settings.tokens import Prefixes, page_in
-from mufakat_server.raft.yielding import in_slices
+from mufakat_server.common.yielding import in_slices
 
 #: Number of keys that a search reads before other tasks may run.
 SLICE_SIZE = 500

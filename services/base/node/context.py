@@ -15,7 +15,7 @@ from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.history import History
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.admission.cluster_id import ClusterId
 from mufakat_server.raft.health.verdict import Verdict
 from mufakat_server.raft.health.wall_clock import WallClock
 from mufakat_server.raft.requests.flow_control import NodeQuotas

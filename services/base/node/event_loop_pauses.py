@@ -1,7 +1,7 @@
 """Records the recent pauses of a node's event loop, and how much of each pause was the node's own work.
 
-A *pause* is the time by which a Raft replica missed its deadline (`raft.alarm`). Each replica always has a deadline
-within 100 ms, so no further timer is needed to see every longer pause.
+A *pause* is the time by which a Raft replica missed its deadline (`raft.runtime.alarm`). Each replica always has a
+deadline within 100 ms, so no further timer is needed to see every longer pause.
 """
 
 from collections import deque
@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from mufakat_server.common.system.cpu_pressure import SchedulerCounts
 from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
-from mufakat_server.raft.alarm import LATE_MS
+from mufakat_server.raft.runtime.alarm import LATE_MS
 
 from .environment import Environment
 

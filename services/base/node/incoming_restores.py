@@ -5,7 +5,7 @@
 The files lie in the side directory `GROUP.incoming-LIFE`, and the state only in memory. A node that crashes forgets
 the restore. It never keeps a backup for later, so a node that loses its disk cannot return from one.
 
-The sender creates a new group identity (`life`), and finishes only after all initial members have prepared it. No
+The sender creates a new group identity, and finishes only after all initial members have prepared it. No
 disk has then run with that identity before, so no restored node has forgotten a vote.
 
 An interruption can leave the backup on a minority of the members. The other members must not get the same identity
@@ -24,8 +24,8 @@ from pathlib import Path
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.timers import aligned
+from mufakat_server.raft.admission.joining import is_empty
 from mufakat_server.raft.core.types import Index
-from mufakat_server.raft.joining import is_empty
 from mufakat_server.raft.storage.incarnation import save_incarnation, take_incarnation
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.raft.storage.side_directories import INCOMING_SUFFIX, publish, real
@@ -44,7 +44,7 @@ logger = get_logger("services.node.restore")
 class Incoming:
     """One group's restore."""
 
-    life: str
+    group_id: str
     size: int
     folder: Path
     received: int = 0
@@ -74,17 +74,17 @@ class IncomingRestores:
         #: Orders the changes, which wait for the disk.
         self._changing = asyncio.Lock()
 
-    def find(self, group: str, life: str) -> Incoming | None:
+    def find(self, group: str, group_id: str) -> Incoming | None:
         found = self._by_group.get(group)
-        return found if found is not None and found.life == life else None
+        return found if found is not None and found.group_id == group_id else None
 
-    async def begin(self, group: str, life: str, size: int) -> Incoming:
+    async def begin(self, group: str, group_id: str, size: int) -> Incoming:
         """Returns the restore with this identity. A new one replaces the group's earlier one. Raises OSError."""
         async with self._changing:
-            if found := self.find(group, life):
+            if found := self.find(group, group_id):
                 return found
             await self._discard(group)
-            incoming = Incoming(life, size, self._side_directory(group, life))
+            incoming = Incoming(group_id, size, self._side_directory(group, group_id))
             await asyncio.to_thread(incoming.folder.mkdir, mode=0o700)
             self._by_group[group] = incoming
             self._has_begun.set()
@@ -104,9 +104,9 @@ class IncomingRestores:
         self._finished += prepared
         self._restart()
 
-    def undo(self, group: str, life: str, index: Index) -> None:
+    def undo(self, group: str, group_id: str, index: Index) -> None:
         """Restarts the node without the group's data, if that is still only the restored snapshot at `index`."""
-        self._to_undo[group] = (life, index)
+        self._to_undo[group] = (group_id, index)
         self._restart()
 
     async def delete_needless(self, has_data: Callable[[str], bool]) -> None:
@@ -148,9 +148,9 @@ class IncomingRestores:
                 directory.mkdir(mode=0o700, exist_ok=True)
             shutil.rmtree(folder, ignore_errors=True)
 
-    def _side_directory(self, group: str, life: str) -> Path:
+    def _side_directory(self, group: str, group_id: str) -> Path:
         directory = self._directory(group)
-        return directory.with_name(directory.name + INCOMING_SUFFIX + life)
+        return directory.with_name(directory.name + INCOMING_SUFFIX + group_id)
 
     def _directory(self, group: str) -> Path:
         return real(Path(self._settings.data_dir).absolute() / group)
@@ -164,7 +164,7 @@ class IncomingRestores:
 
     async def _prepare(self, incoming: Incoming) -> str:
         cluster = ",".join(f"{id}={address}" for id, address in self._settings.initial_members.items())
-        arguments = (incoming.file, "--data-dir", incoming.folder, "--cluster", cluster, "--life", incoming.life)
+        arguments = (incoming.file, "--data-dir", incoming.folder, "--cluster", cluster, "--life", incoming.group_id)
         try:
             child = await asyncio.create_subprocess_exec(
                 *_RESTORE_COMMAND,
@@ -198,18 +198,18 @@ class IncomingRestores:
         save_incarnation(prepared, take_incarnation(directory, fresh=False))
         publish(directory, incoming.folder / _REPLACED)
         publish(prepared, directory)
-        logger.info("restored from a backup", group=group, life=incoming.life)
+        logger.info("restored from a backup", group=group, life=incoming.group_id)
 
-    def _remove_restored(self, group: str, life: str, index: Index) -> None:
-        directory, folder = self._directory(group), self._side_directory(group, life)
+    def _remove_restored(self, group: str, group_id: str, index: Index) -> None:
+        directory, folder = self._directory(group), self._side_directory(group, group_id)
         found = read_directory(directory)
         # An entry may have arrived while the node was stopping.
-        if found.snapshot is None or (found.snapshot.configuration.life, found.last_index) != (life, index):
+        if found.snapshot is None or (found.snapshot.configuration.group_id, found.last_index) != (group_id, index):
             logger.info("the restored group has started in the meantime, so its data is kept", group=group)
             return
         folder.mkdir(mode=0o700, exist_ok=True)
         publish(directory, folder / _UNDONE)
-        logger.info("undid an unfinished restore", group=group, life=life)
+        logger.info("undid an unfinished restore", group=group, life=group_id)
 
 
 def _write_at(path: Path, offset: int, data: bytes) -> None:

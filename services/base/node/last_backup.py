@@ -11,7 +11,7 @@ from pathlib import Path
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.telemetry.metric_families import Row
-from mufakat_server.raft.group_identity import made_us
+from mufakat_server.raft.admission.group_identity import made_us
 from mufakat_server.raft.storage.errors import CorruptStorage
 from mufakat_server.raft.storage.incarnation import read_line, write_line
 
@@ -63,8 +63,8 @@ async def watch_backups(context: NodeContext) -> None:
 
     def due() -> Iterator[Row]:
         for group, node in context.nodes.items():
-            life = node.status().life
-            if since_ms := taken_ms[group] or (made_us(life) // 1_000 if life else 0):
+            group_id = node.status().group_id
+            if since_ms := taken_ms[group] or (made_us(group_id) // 1_000 if group_id else 0):
                 yield (group,), since_ms / 1_000 + allowed_s
 
     context.metrics.mufakat_backup_due_timestamp_seconds.watch(due)

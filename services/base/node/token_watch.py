@@ -11,7 +11,7 @@ from mufakat_server.common.net.http_connection import HttpConnection
 from mufakat_server.common.settings.parsers import SettingsError
 from mufakat_server.common.settings.token_file import read_lines, tokens_in
 from mufakat_server.common.telemetry.logs import get_logger
-from mufakat_server.raft.yielding import in_batches
+from mufakat_server.common.yielding import in_batches
 
 from .context import NodeContext
 

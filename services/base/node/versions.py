@@ -1,7 +1,7 @@
 """Raises the log version of a Raft group after an upgrade. The log version decides which commands the log may hold.
 
 The leader raises the version automatically once all members support a higher one. So an operator only has to restart
-every node with the new release. See `raft.versions` for the protocol and
+every node with the new release. See `raft.group.versions` for the protocol and
 `services.base.replicated.versions` for the list of versions.
 """
 

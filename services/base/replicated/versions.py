@@ -1,4 +1,4 @@
-"""Defines the log versions, which determine the commands that a group may use (see also `raft.versions`).
+"""Defines the log versions, which determine the commands that a group may use (see also `raft.group.versions`).
 
 A node stops when it meets an entry that it does not understand. To let two releases run in one cluster, a new
 feature is used only after all members of the group support it. The rules are:
@@ -76,7 +76,7 @@ REMOVALS_SINCE = 8
 # Version 9. Queue: `StartSweep`, `ContinueSweep`, `Extend.last_attempt`, `Redrive.after_id`, `Schedule.group`,
 # `Schedule.dedup_id`. Cache: `SetClocks`, `SetEviction`, `SetKeyEvents`, `Piece`, `Joined`, `BeginLarge`,
 # `StagePart`, `DecideLarge`, `SettleLarge`; messages of the kind `KEY_EVENT`; the fields of `ConditionalWrite` from
-# `missing` on. Raft: beacons (`raft.queries`).
+# `missing` on. Raft: beacons (`raft.messaging.queries`).
 #: Evicted idempotency keys are archived. Before, they are forgotten.
 ARCHIVE_SINCE = 9
 #: A record of a snapshot may have any size.

@@ -22,7 +22,7 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.json import NestingCheck
 from mufakat_server.common.net.json_bodies import BYTE_ORDER_MARK, body_as, check_content_type, check_no_query
 from mufakat_server.common.net.parse_errors import describe_decode_error
-from mufakat_server.raft.yielding import in_slices
+from mufakat_server.common.yielding import in_slices
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX

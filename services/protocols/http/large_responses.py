@@ -13,7 +13,7 @@ from msgspec import Raw, Struct
 from msgspec.structs import asdict, replace
 
 from mufakat_server.common.json import encode
-from mufakat_server.raft.yielding import in_slices
+from mufakat_server.common.yielding import in_slices
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 

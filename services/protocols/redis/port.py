@@ -6,7 +6,7 @@ If the port is unavailable, the node reports a warning and keeps running, becaus
 from mufakat_server.common.system.descriptors import ConnectionQuotas
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.logs import get_logger
-from mufakat_server.raft.yielding import in_batches
+from mufakat_server.common.yielding import in_batches
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.exit_reasons import CannotListen, advice_for
 from mufakat_server.services.cache import GROUP

@@ -18,8 +18,8 @@ import msgspec
 
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import aligned
+from mufakat_server.common.yielding import in_slices
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica

@@ -13,10 +13,10 @@ from pathlib import Path
 
 from mufakat_server.common.settings.parsers import parse_node_id
 from mufakat_server.common.wire import Unreadable
-from mufakat_server.raft.applier import Applier
 from mufakat_server.raft.core.membership import ConfigurationHistory
 from mufakat_server.raft.core.types import HardState, SnapshotMeta
 from mufakat_server.raft.hooks import UNTIMED
+from mufakat_server.raft.runtime.applier import Applier
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.raft.storage import CorruptLog, CorruptSnapshot, Recovered, UnknownFormat
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine

@@ -10,7 +10,7 @@ begins. For a group whose directory is named `lock`:
 An interruption before step 2 changes nothing. From the first rename to the last, some group has no directory. The
 node then refuses to start, and `finish_recovery` does the remaining renames. It finds the groups by their TIME.
 
-The group gets a new identity, called its *life*, so that it rejects nodes that still have the old data.
+The group gets a new identity, so that it rejects nodes that still have the old data.
 Counters such as fencing tokens jump forward, because the lost nodes may have issued values that this disk lacks.
 
 The new directory shares the payload files of the old one. A message with a damaged payload stays in the state.
@@ -25,8 +25,8 @@ from glob import escape
 from pathlib import Path
 
 from mufakat_server.common.settings.parsers import GROUPS
+from mufakat_server.raft.admission.group_identity import restored_group_id
 from mufakat_server.raft.core.types import Configuration, NodeId, SnapshotMeta
-from mufakat_server.raft.group_identity import restored_life
 from mufakat_server.raft.payloads.keeper import StatePayloads
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.checking import Progress, no_progress
@@ -57,8 +57,8 @@ class Recovery:
     payloads: StatePayloads
 
     @property
-    def life(self) -> str:
-        return self.meta.configuration.life
+    def group_id(self) -> str:
+        return self.meta.configuration.group_id
 
 
 def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
@@ -68,11 +68,11 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
         RestoreRefused: the clock is wrong.
     """
     # A new identity normally includes the checksum of the restored backup. With no backup, use a random number.
-    life = restored_life(secrets.randbits(32))
-    jump = CounterJump.since(disk.written_us, life)
+    group_id = restored_group_id(secrets.randbits(32))
+    jump = CounterJump.since(disk.written_us, group_id)
     disk.machine.inner.skip_numbers(jump.skipped, jump.floor)
     addresses = tuple(pair for pair in disk.meta.configuration.addresses if pair[0] == node)
-    members = Configuration((node,), addresses=addresses, life=life)
+    members = Configuration((node,), addresses=addresses, group_id=group_id)
     meta = replace(disk.meta, index=jump.index(disk.meta.index), configuration=members)
     return Recovery(disk, meta, payloads_of(disk.machine))
 

@@ -1,11 +1,12 @@
 """Restores a Raft group from a backup by writing the data directories of stopped nodes.
 
-All nodes get the same initial snapshot, the same members and the same new `life`. A life is an id that distinguishes
-the restored group from the original. The backup is verified and loaded before any write. No data is overwritten.
+All nodes get the same initial snapshot, the same members and the same new `group_id`. That group identity
+distinguishes the restored group from the original. The backup is verified and loaded before any write. No data is
+overwritten.
 
 A restored group must not reuse a counter value: a fencing token, message id, receipt, log index or version. Clients
 may have received such values from the original group or from an earlier restore. Each counter therefore jumps to a
-value that is based on the wall clock time of the restore, which is recorded in `life`:
+value that is based on the wall clock time of the restore, which is recorded in `group_id`:
 
     floor      = microseconds since 2020-01-01
     next value = max(floor, value in the backup + a fixed margin + microseconds since the backup was taken)
@@ -25,9 +26,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from mufakat_server.common.clock import wall_us
+from mufakat_server.raft.admission.group_identity import (
+    UNKNOWN_GROUP_ID,
+    is_restored_from,
+    made_us,
+    restored_group_id,
+)
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, HardState, Index, SnapshotMeta, Term
-from mufakat_server.raft.group_identity import UNKNOWN_LIFE, is_restored_from, made_us, restored_life
 from mufakat_server.raft.payload_refs import Manifest, bytes_of, listed_in_all
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage import CorruptSnapshot, StorageError, open_storage
@@ -52,7 +58,7 @@ NUMBERS_MAX = 2**53
 CLOCK_BEHIND_US_MAX = NUMBERS_SKIPPED // 2
 #: All nodes must be restored within one day of the first node. Later, a node may be empty because it lost its disk
 #: after voting in the restored group. If restored again, it would not know its vote and could vote twice in a term.
-LIFE_AGE_US_MAX = 86_400_000_000
+GROUP_ID_AGE_US_MAX = 86_400_000_000
 
 
 class RestoreRefused(StorageError):
@@ -67,7 +73,7 @@ class RestorableGroup:
     #: The state with its advanced counters. It is encoded while it is written, so that memory holds it only once.
     machine: ReplicatedMachine
     #: The new group identity.
-    life: str
+    group_id: str
     #: The index at which the new log starts.
     index: Index
     #: The payloads that the state refers to. Their bytes stay in the backup file until they are written.
@@ -82,13 +88,13 @@ class CounterJump:
     floor: int
 
     @classmethod
-    def since(cls, taken_us: int, life: str) -> "CounterJump":
-        """Returns the jump for a state saved at `taken_us` (microseconds since 1970) and restored as `life`.
+    def since(cls, taken_us: int, group_id: str) -> "CounterJump":
+        """Returns the jump for a state saved at `taken_us` (microseconds since 1970) and restored as `group_id`.
 
         Raises:
             RestoreRefused: the clock is wrong.
         """
-        began_us = made_us(life)
+        began_us = made_us(group_id)
         if began_us < taken_us - CLOCK_BEHIND_US_MAX:
             raise RestoreRefused(
                 f"it is dated {_utc(taken_us)}, but the clock of this machine says {_utc(began_us)}; tokens, "
@@ -114,38 +120,40 @@ class CounterJump:
         return max(number + self.skipped, self.floor)
 
 
-def load_backup(source: Path | Backup, *, life: str = "", is_age_checked: bool = False) -> RestorableGroup:
+def load_backup(source: Path | Backup, *, group_id: str = "", is_age_checked: bool = False) -> RestorableGroup:
     """Loads a backup into a state machine and advances its counters.
 
     Args:
         source: a verified backup, or the path of a file, which is then verified first.
-        life: the group identity, if another node was already restored. If empty, a new identity is created.
-        is_age_checked: accepts a `life` older than a day. The caller must know that this node has never run with it.
+        group_id: the group identity, if another node was already restored. If empty, a new identity is created.
+        is_age_checked: accepts a `group_id` older than a day. The caller must know that this node has never run with
+        it.
 
     Raises:
         CorruptSnapshot: the backup is damaged or invalid.
         UnknownFormat: a newer release wrote the backup.
-        RestoreRefused: the clock is wrong, or `life` is too old or belongs to another backup.
+        RestoreRefused: the clock is wrong, or `group_id` is too old or belongs to another backup.
         OSError: the file cannot be read.
     """
     backup = source if isinstance(source, Backup) else verify_backup(source)
-    life = life or restored_life(backup.checksum)
-    if not is_restored_from(life, backup.checksum):
+    group_id = group_id or restored_group_id(backup.checksum)
+    if not is_restored_from(group_id, backup.checksum):
         raise RestoreRefused(
-            f"{life!r} is not the `--life` value of a restore of this backup; use the same file as in the first "
+            f"{group_id!r} is not the `--life` value of a restore of this backup; use the same file as in the first "
             "restore, and the value that it printed"
         )
-    if not is_age_checked and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
+    if not is_age_checked and wall_us() - made_us(group_id) > GROUP_ID_AGE_US_MAX:
         raise RestoreRefused(
-            f"the group identity {life} was created at {_utc(made_us(life))}, and this node may have voted or "
+            f"the group identity {group_id} was created at {_utc(made_us(group_id))}, "
+            "and this node may have voted or "
             "acknowledged writes since then; start it with an empty data directory, and it will join the group"
         )
-    jump = CounterJump.since(backup.head.taken_ms * 1_000, life)
+    jump = CounterJump.since(backup.head.taken_ms * 1_000, group_id)
     index = jump.index(backup.meta.index)
     machine = machine_of(backup)
     machine.leave_version0()
     machine.inner.skip_numbers(jump.skipped, jump.floor)
-    return RestorableGroup(backup, machine, life, index, payloads_of(machine).manifest)
+    return RestorableGroup(backup, machine, group_id, index, payloads_of(machine).manifest)
 
 
 def machine_of(backup: Backup) -> ReplicatedMachine:
@@ -189,7 +197,7 @@ def write_group(
     for directory in directories:
         if not is_empty(directory):
             raise FileExistsError(f"{directory} is not empty")
-    meta = _first_meta(group.backup, group.life, voters)
+    meta = _first_meta(group.backup, group.group_id, voters)
     temporaries = [temporary_of(directory) for directory in directories]
     try:
         for temporary in temporaries:
@@ -240,13 +248,13 @@ def write_initial_log(
         storage.write([Persist(HardState(max(term, meta.term)), (), meta)])
 
 
-def life_of(directory: Path) -> str:
+def group_id_of(directory: Path) -> str:
     """Returns the group identity in the directory's snapshot, or "" if there is none or it is unreadable."""
     try:
         found = read_directory(directory)
     except (StorageError, OSError):
         return ""
-    return found.snapshot.configuration.life if found.snapshot is not None else UNKNOWN_LIFE
+    return found.snapshot.configuration.group_id if found.snapshot is not None else UNKNOWN_GROUP_ID
 
 
 def was_started(directory: Path) -> bool:
@@ -262,22 +270,22 @@ def was_started(directory: Path) -> bool:
     return (directory / INCARNATION_NAME).exists() or bool(found.entries) or not beginning
 
 
-def first_index(backup: Backup, life: str) -> Index:
-    """Returns the index at which the log starts if `backup` is restored as `life`. Raises RestoreRefused."""
-    return CounterJump.since(backup.head.taken_ms * 1_000, life).index(backup.meta.index)
+def first_index(backup: Backup, group_id: str) -> Index:
+    """Returns the index at which the log starts if `backup` is restored as `group_id`. Raises RestoreRefused."""
+    return CounterJump.since(backup.head.taken_ms * 1_000, group_id).index(backup.meta.index)
 
 
-def unused_life(backup: Backup, directories: Sequence[Path], voters: Sequence[str]) -> str:
+def unused_group_id(backup: Backup, directories: Sequence[Path], voters: Sequence[str]) -> str:
     """Returns the group identity if all directories hold one restore of `backup` for these voters, and no node has
     started on them. Otherwise returns "". Raises like `was_started`."""
-    life = life_of(directories[0])
-    if not is_restored_from(life, backup.checksum) or any(life_of(each) != life for each in directories):
+    group_id = group_id_of(directories[0])
+    if not is_restored_from(group_id, backup.checksum) or any(group_id_of(each) != group_id for each in directories):
         return ""
-    expected = _first_meta(backup, life, voters)
+    expected = _first_meta(backup, group_id, voters)
     is_unused = all(read_directory(each).snapshot == expected and not was_started(each) for each in directories)
-    return life if is_unused else ""
+    return group_id if is_unused else ""
 
 
-def _first_meta(backup: Backup, life: str, voters: Sequence[str]) -> SnapshotMeta:
-    members = Configuration(tuple(sorted(voters)), life=life)
-    return replace(backup.meta, index=first_index(backup, life), configuration=members)
+def _first_meta(backup: Backup, group_id: str, voters: Sequence[str]) -> SnapshotMeta:
+    members = Configuration(tuple(sorted(voters)), group_id=group_id)
+    return replace(backup.meta, index=first_index(backup, group_id), configuration=members)

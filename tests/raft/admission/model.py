@@ -14,11 +14,11 @@ from mufakat_server.raft.admission.applicant import Applicant, JoinSettings
 from mufakat_server.raft.admission.messages import ADMITTED, JoinReply
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core import founding, messages
+from mufakat_server.raft.core.admission_state import FOUNDED_SUFFIX, AdmissionState, is_founded
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.quorum import quorum_size
-from mufakat_server.raft.core.standing import FOUNDED_SUFFIX, Standing, is_founded
 from mufakat_server.raft.core.types import Configuration, EntryKind, HardState, SnapshotMeta
-from mufakat_server.raft.membership import configuration_after
+from mufakat_server.raft.group.membership import configuration_after
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from tests.raft.core.replica import Disk, Replica
 
@@ -58,7 +58,7 @@ class Node(Replica):
         self.disk_holds = True
 
     def new_disk(self, disk):
-        self.disk, self.standing = disk, Standing(self.new_incarnation())
+        self.disk, self.admission = disk, AdmissionState(self.new_incarnation())
         #: The committed entries that this disk has stored.
         self.kept = set()
         self.has_evidence = False
@@ -67,20 +67,22 @@ class Node(Replica):
         self.serial += 1
         return f"{self.id}{self.serial}"
 
-    def new_life(self, kind="g"):
+    def new_group_id(self, kind="g"):
         return f"{kind}{self.new_incarnation():0>14}-0000{FOUNDED_SUFFIX}"
 
     def start(self):
         super().start()
         core = self.core
         core.random = SmallRandom(ord(self.id) ** 3)
-        core.standing = self.standing = Standing(self.standing.incarnation, joining=self.standing.joining)
-        self.applicant = Applicant(core, self.settings, new_life=self.new_life, new_incarnation=self.new_incarnation)
+        core.admission = self.admission = AdmissionState(self.admission.incarnation, joining=self.admission.joining)
+        self.applicant = Applicant(
+            core, self.settings, new_group_id=self.new_group_id, new_incarnation=self.new_incarnation
+        )
         self.runs, self.takes_part = True, self.disk.hard_state != HardState()
 
     @property
     def claims(self):
-        return self.id, self.standing.incarnation, trust.reported_life(self.core)
+        return self.id, self.admission.incarnation, trust.reported_group_id(self.core)
 
     @property
     def entries(self):
@@ -94,11 +96,11 @@ class Node(Replica):
     @property
     def state(self):
         """Leaves out the timers, so that a search can recognize a state that it has seen."""
-        log, standing = self.core.log, self.standing
+        log, admission = self.core.log, self.admission
         stored = [(each.term, each.data) for each in self.disk.entries]
-        disk = (standing.incarnation, standing.joining, self.has_evidence, self.disk.hard_state, self.disk.snapshot)
+        disk = (admission.incarnation, admission.joining, self.has_evidence, self.disk.hard_state, self.disk.snapshot)
         memory = (self.term, self.leads, self.core.state.leader, log.last_index, log.commit_index)
-        flags = (self.takes_part, standing.may_found, standing.is_admitted)
+        flags = (self.takes_part, admission.may_found, admission.is_admitted)
         return *disk, *stored, self.is_cut, self.runs and (memory, flags)
 
 
@@ -148,7 +150,7 @@ class Model:
     def recover(self, ids):
         """Writes the disks as `mufakat recover` does for one node, and `mufakat restore` for several."""
         first = self.nodes[ids[0]]
-        members = Configuration(tuple(ids), life=first.new_life("r"))
+        members = Configuration(tuple(ids), group_id=first.new_group_id("r"))
         snapshot = SnapshotMeta(first.core.log.last_index + 100, first.core.log.last_term or 1, 0, members)
         for id in ids:
             self.nodes[id].new_disk(Disk(HardState(first.term or 1), snapshot=snapshot))
@@ -158,7 +160,7 @@ class Model:
         """Lets the nodes reply to the founders of a new group, and stops them while their disks are still empty."""
         self._step()
         self.stop(ids)
-        assert all(node.standing.may_found and node.disk.hard_state == HardState() for node in self.nodes.values())
+        assert all(node.admission.may_found and node.disk.hard_state == HardState() for node in self.nodes.values())
 
     def heal(self):
         """Returns False if no node was cut off or stopped."""
@@ -230,15 +232,15 @@ class Model:
     def _tick(self, node):
         if node.takes_part:
             node.pass_ms(0)
-        command = f"{node.standing.incarnation} {node.term}".encode()
+        command = f"{node.admission.incarnation} {node.term}".encode()
         if node.leads and all(each.data != command for each in node.entries):
             with suppress(ProposalRefused):
                 node.propose(command)
         if node.applicant.must_ask(self.now_ms):
             peers = [node.id] if node.leads else [id for id, _ in node.applicant.peers if self._reaches(node.id, id)]
             start = node.applicant.on_replies({id: self._answer(self.nodes[id], node) for id in peers})
-            if start is not None and not node.standing.is_admitted:
-                node.standing.is_admitted = start.verdict == ADMITTED
+            if start is not None and not node.admission.is_admitted:
+                node.admission.is_admitted = start.verdict == ADMITTED
             if start is not None and not node.takes_part:
                 node.takes_part = True
                 node.core.admit(start.term, start.leader, self.now_ms)
@@ -248,7 +250,7 @@ class Model:
         core, request = node.core, asker.applicant.request
         asker.has_evidence |= node.has_data and not asker.core.log.last_index
         config = NodeConfig(group="lock", core=core.config, voters=(), replaces_empty=True)
-        decision = answers.decide(core, request, trust.reported_life(asker.core), config)
+        decision = answers.decide(core, request, trust.reported_group_id(asker.core), config)
         if not isinstance(decision, JoinReply):
             wanted = configuration_after(core.configuration, decision, "", {})
             if wanted != core.configuration:
@@ -256,22 +258,26 @@ class Model:
                     node.configure(wanted)
             self._send(node)
             decision = answers.confirm(core, request, FIRST_VERSION)
-        return replace(decision, incarnation=node.standing.incarnation)
+        return replace(decision, incarnation=node.admission.incarnation)
 
     def _check(self):
         for node in self.running:
             if lost := node.kept - set(node.entries):
                 raise Broken(f"{node.id} has lost the committed entry {min(each.index for each in lost)}")
             # Groups without an identity differ in their first command.
-            first = next((each for each in node.entries if each.kind is EntryKind.COMMAND), node.standing.incarnation)
-            life = node.core.configuration.life or first
+            first = next(
+                (each for each in node.entries if each.kind is EntryKind.COMMAND), node.admission.incarnation
+            )
+            group_id = node.core.configuration.group_id or first
             for entry in node.entries:
                 is_known = entry.index <= node.core.log.commit_index
-                if is_known and self.committed.setdefault((life, entry.index), entry) != entry:
+                if is_known and self.committed.setdefault((group_id, entry.index), entry) != entry:
                     raise Broken(f"{node.id} has committed a different entry at index {entry.index}")
             # A disk with nothing but the first entry and no-ops cannot know that they are committed.
             if any(each.index > 1 and each.kind is not EntryKind.NOOP for each in node.disk.entries):
-                node.kept |= {each for each in node.disk.entries if self.committed.get((life, each.index)) == each}
+                node.kept |= {
+                    each for each in node.disk.entries if self.committed.get((group_id, each.index)) == each
+                }
 
 
 def _check_election(connected):
@@ -285,9 +291,13 @@ def _check_election(connected):
         node.id
         for node in connected
         if node.id in configuration.voters
-        and (node.id, node.standing.incarnation) in configuration.incarnations
+        and (node.id, node.admission.incarnation) in configuration.incarnations
         # A disk that a draft binds may have joined another group since.
-        and founding.committed_life(node.core) in ("", configuration.life)
+        and founding.committed_group_id(node.core) in ("", configuration.group_id)
     ]
-    if is_founded(configuration.life) and newest.id in bound and len(bound) >= quorum_size(len(configuration.voters)):
+    if (
+        is_founded(configuration.group_id)
+        and newest.id in bound
+        and len(bound) >= quorum_size(len(configuration.voters))
+    ):
         raise Broken(f"the bound disks of {', '.join(bound)} are a majority, and elect no leader")

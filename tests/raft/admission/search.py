@@ -48,7 +48,7 @@ def _complete(ids, minority, origin):
         model.stop(minority)
     if origin == "no identity":
         for node in model.running:
-            node.standing.new_life = None
+            node.admission.new_group_id = None
     model.settle()
     if origin == "recovered":
         model.recover(ids[-1])

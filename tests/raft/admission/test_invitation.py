@@ -33,7 +33,7 @@ def test_disk_that_only_a_draft_binds_helps_to_elect_a_leader(evidence):
     model = after_power_loss()
     run_until(model, lambda: model.nodes["a"].disk.entries)
     model.stop("ab")
-    model.nodes["c"].standing.joining = evidence
+    model.nodes["c"].admission.joining = evidence
 
     model.start("ac")
     assert founding.is_draft(model.nodes["a"].core)
@@ -50,8 +50,8 @@ def test_invitation_is_no_admission_and_no_permission_to_create_a_group():
     model.settle()
     invited = model.nodes["d"]
 
-    assert invited.takes_part and not (invited.standing.may_found or invited.standing.is_admitted)
-    assert not invited.standing.joining, "a draft is no evidence"
+    assert invited.takes_part and not (invited.admission.may_found or invited.admission.is_admitted)
+    assert not invited.admission.joining, "a draft is no evidence"
 
 
 def test_another_disk_of_a_bound_id_is_not_invited():
@@ -74,7 +74,7 @@ def test_disk_whose_log_was_emptied_by_damage_gives_no_vote():
     model.settle()
 
     model.start("c")
-    model.nodes["c"].standing.has_had_entries = True
+    model.nodes["c"].admission.has_had_entries = True
     with pytest.raises(Broken, match="elect no leader"):
         model.settle()
 
@@ -96,5 +96,5 @@ def test_restored_group_invites_no_disk():
     model.start("c")
     model.settle()
 
-    assert leader.core.configuration.incarnation_of("c") == model.nodes["c"].standing.incarnation
+    assert leader.core.configuration.incarnation_of("c") == model.nodes["c"].admission.incarnation
     assert not model.nodes["c"].takes_part

@@ -11,11 +11,13 @@ pytestmark = pytest.mark.long
 NO_IDENTITY = Bug(
     "a new group has no identity, and an unknown identity matches",
     "raft.core.founding:first_configuration",
-    "raft.log.last_index or standing.new_life is None",
+    "raft.log.last_index or admission.new_group_id is None",
     "True",
     also=(("raft.admission.trust:is_known_disk", "_is_bound(core, peer, incarnation)", "True"),),
 )
-ANY_DISK = Bug("a node id means any disk", "raft.core.standing:Standing.owns", "not self.incarnation", "True")
+ANY_DISK = Bug(
+    "a node id means any disk", "raft.core.admission_state:AdmissionState.owns", "not self.incarnation", "True"
+)
 FORGETS = Bug(
     "evidence counts for one round only",
     "raft.admission.applicant:Applicant.on_replies",

@@ -96,16 +96,16 @@ class Replica:
         #: Writes wait for `sync` while this is set.
         self.disk_holds = False
         #: Number of restarts.
-        self.lives = -1
+        self.group_ids = -1
         self.start()
 
     def start(self) -> None:
         """Starts the node. Only the disk is kept from the previous run."""
-        self.lives += 1
+        self.group_ids += 1
         self.core = RaftCore(
             CoreConfig(id=self.id, **self._config),
             self.configuration,
-            random=Random(f"{self.seed} {self.lives}" if self.lives else self.seed),
+            random=Random(f"{self.seed} {self.group_ids}" if self.group_ids else self.seed),
             now_ms=self.now_ms,
             hard_state=self.disk.hard_state,
             snapshot=self.disk.snapshot,

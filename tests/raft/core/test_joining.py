@@ -26,25 +26,25 @@ from tests.raft.core.replica import (
 
 
 def test_described_changes_only_the_given_fields() -> None:
-    bound = with_member_details(THREE, "b", address="host:8001", incarnation="b1", life="life")
+    bound = with_member_details(THREE, "b", address="host:8001", incarnation="b1", group_id="life")
 
-    moved = with_member_details(bound, "b", address="other:1", life="another")
+    moved = with_member_details(bound, "b", address="other:1", group_id="another")
 
-    assert (moved.address_of("b"), moved.incarnation_of("b"), moved.life) == ("other:1", "b1", "life")
+    assert (moved.address_of("b"), moved.incarnation_of("b"), moved.group_id) == ("other:1", "b1", "life")
     assert (moved.address_of("c"), moved.incarnation_of("c")) == ("", "")
 
 
 def test_bound_incarnation_and_group_identity_never_change() -> None:
     """Two data directories are two servers. The first must be removed before the second is added."""
     leader = settled_leader()
-    leader.configure(with_member_details(THREE, "b", incarnation="b1", life="life"))
+    leader.configure(with_member_details(THREE, "b", incarnation="b1", group_id="life"))
     acknowledge_all(leader)
     current = leader.core.configuration
 
     changes = (
         with_member_details(current, "b", incarnation="b2"),
-        replace(current, life="another"),
-        replace(current, life=""),
+        replace(current, group_id="another"),
+        replace(current, group_id=""),
     )
     for wanted in changes:
         with pytest.raises(ConfigurationRefused) as refusal:

@@ -35,7 +35,7 @@ from tests.raft.core.replica import (
 LEARNING = Configuration(("a", "b", "c"), ("d",))
 #: A configuration with every field set.
 WHOLE = Configuration(
-    ("a", "b"), ("c",), (("a", "[::1]:8000"), ("b", "host:8001")), (("b", "b1"),), life="life", lease_ms=600
+    ("a", "b"), ("c",), (("a", "[::1]:8000"), ("b", "host:8001")), (("b", "b1"),), group_id="life", lease_ms=600
 )
 
 
@@ -47,7 +47,7 @@ WHOLE = Configuration(
     [
         (Configuration(), b";"),
         (Configuration(("n1", "n2"), ("n3",)), b"n1,n2;n3"),
-        (replace(WHOLE, life="", lease_ms=0), b"a,b;c;a=[::1]:8000,b=host:8001;b=b1"),
+        (replace(WHOLE, group_id="", lease_ms=0), b"a,b;c;a=[::1]:8000,b=host:8001;b=b1"),
         (replace(WHOLE, lease_ms=0), b"a,b;c;a=[::1]:8000,b=host:8001;b=b1;life"),
         (Configuration(("n1",), lease_ms=600), b"n1;;;;;600"),
         (WHOLE, b"a,b;c;a=[::1]:8000,b=host:8001;b=b1;life;600"),
@@ -81,7 +81,11 @@ def test_invalid_configuration_bytes_raise_an_error(data) -> None:
         (LEARNING, {"add": "d"}, FOUR),
         (FOUR, {"remove": "d"}, THREE),
         (LEARNING, {"remove": "d"}, THREE),
-        (WHOLE, {"remove": "b"}, Configuration(("a",), ("c",), (("a", "[::1]:8000"),), life="life", lease_ms=600)),
+        (
+            WHOLE,
+            {"remove": "b"},
+            Configuration(("a",), ("c",), (("a", "[::1]:8000"),), group_id="life", lease_ms=600),
+        ),
     ],
     ids=["new", "promoted", "voter removed", "learner removed", "binding dropped"],
 )

@@ -249,12 +249,12 @@ def test_offered_snapshot_never_lowers_the_commit_index() -> None:
     assert follower.core.log.commit_index == 5
 
 
-@pytest.mark.parametrize(("life", "committed"), [("ours", 2), ("theirs", 0), ("", 0)])
-def test_offered_snapshot_of_another_group_commits_nothing(life, committed) -> None:
-    first = configuration_entry(1, Configuration(THREE.voters, life="ours"))
+@pytest.mark.parametrize(("group_id", "committed"), [("ours", 2), ("theirs", 0), ("", 0)])
+def test_offered_snapshot_of_another_group_commits_nothing(group_id, committed) -> None:
+    first = configuration_entry(1, Configuration(THREE.voters, group_id="ours"))
     follower = Replica(disk=Disk(HardState(1), [first, entry(2, 1)]))
 
-    follower.core.snapshot_offered(SnapshotMeta(9, 1, 0, Configuration(THREE.voters, life=life)))
+    follower.core.snapshot_offered(SnapshotMeta(9, 1, 0, Configuration(THREE.voters, group_id=group_id)))
 
     assert committed == follower.core.log.commit_index
 

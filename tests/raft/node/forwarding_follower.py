@@ -7,7 +7,7 @@ from typing import Any
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import Configuration
-from mufakat_server.raft.peer_messages import Forward
+from mufakat_server.raft.messaging.peer_messages import Forward
 from mufakat_server.raft.requests.proposals import Proposal, Proposals
 
 

@@ -13,15 +13,15 @@ from itertools import starmap
 from time import monotonic
 from typing import Any
 
+from mufakat_server.raft.admission.joining import is_empty
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Role
-from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
-from mufakat_server.raft.joining import is_empty
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION, ApplyContext
-from mufakat_server.raft.storage.incarnation import load_standing
+from mufakat_server.raft.storage.disk_queue import DiskQueue
+from mufakat_server.raft.storage.incarnation import load_admission
 from tests.helpers import eventually
 from tests.raft.node.faulty_files import FaultyFiles
 from tests.raft.node.network import MemoryNetwork, MemoryTransport
@@ -170,7 +170,7 @@ class Group:
             attach=self.attach,
             on_fatal=self.fatal.append,
             admitted=not (must_be_admitted and is_empty(recovered)),
-            standing=load_standing(MEMORY_DIRECTORY, recovered, files=self.files[id]) if must_be_admitted else None,
+            admission=load_admission(MEMORY_DIRECTORY, recovered, files=self.files[id]) if must_be_admitted else None,
         )
         self.nodes[id] = self.network.receivers[id] = node
         self._disks[disk] = False

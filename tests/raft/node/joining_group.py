@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from mufakat_server.raft.admission.applicant import JoinSettings
-from mufakat_server.raft.joining import Joining
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.admission.joining import Joining
+from mufakat_server.raft.node.node import RaftNode
 from tests.helpers import eventually
 from tests.raft.node.group import Group
 from tests.raft.storage.memory import MEMORY_DIRECTORY
@@ -35,12 +35,12 @@ class AdmittingGroup(Group):
             directory=MEMORY_DIRECTORY,
             files=self.files[id],
             ask=lambda _, address, request: self.network.ask(id, address.removesuffix(":1"), request),
-            knows_lives=lambda peer: peer in self.nodes and peer not in self.earlier_version,
+            knows_group_ids=lambda peer: peer in self.nodes and peer not in self.earlier_version,
             announce=lambda _: pytest.fail("no disk went back in time"),
             begin_version0=lambda: pytest.fail("the log began with the first version"),
         )
         if id in self.earlier_version:
-            node.core.standing.new_life = None
+            node.core.admission.new_group_id = None
         self._admissions[id] = asyncio.create_task(admission.run())
         return node
 

@@ -2,19 +2,19 @@
 
 import asyncio
 
-from mufakat_server.raft import joining, leadership
-from mufakat_server.raft.admission import trust
+from mufakat_server.raft.admission import joining, trust
+from mufakat_server.raft.admission.group_identity import ANY_GROUP_ID, may_be_the_same
 from mufakat_server.raft.admission.messages import JoinReply, JoinRequest
 from mufakat_server.raft.core.types import NodeId
-from mufakat_server.raft.group_identity import ANY_LIFE, may_be_the_same
-from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.peer_messages import (
+from mufakat_server.raft.group import leadership
+from mufakat_server.raft.messaging.peer_messages import (
     MemberChange,
     MemberChangeReply,
     PeerMessage,
     SnapshotChunk,
     SnapshotChunkReply,
 )
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.transport.codec import decode, encode
 
 
@@ -49,14 +49,14 @@ class MemoryNetwork:
             return False
         if (message.sender, message.to) not in self._cut and self._may_mix(message.sender, receiver):
             if sender := self.receivers.get(message.sender):
-                trust.meet(receiver.core, sender.id, sender.incarnation, sender.life, message)
+                trust.meet(receiver.core, sender.id, sender.incarnation, sender.group_id, message)
             asyncio.get_running_loop().call_soon(receiver.receive, decode(encode(message)))
         return True
 
     async def deliver_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         receiver = self.reached(chunk.message.sender, chunk.message.to)
         if not self._may_mix(chunk.message.sender, receiver):
-            raise ConnectionError("the peer's data is of another life")
+            raise ConnectionError("the peer's data is of another group")
         return await receiver.snapshotter.receive(chunk)
 
     async def ask(self, sender: NodeId, to: NodeId, request: JoinRequest) -> JoinReply | None:
@@ -65,18 +65,18 @@ class MemoryNetwork:
         if receiver is None or (sender, to) in self._cut:
             return None
         known = self.receivers[sender].machine.known
-        return await joining.answer(receiver, request, self._life_of(sender), known=known)
+        return await joining.answer(receiver, request, self._group_id_of(sender), known=known)
 
     def reached(self, sender: NodeId, to: NodeId) -> RaftNode:
         if to not in self.receivers or (sender, to) in self._cut:
             raise ConnectionError("the peer cannot be reached")
         return self.receivers[to]
 
-    def _life_of(self, node: NodeId) -> str:
-        return self.receivers[node].life if node in self.receivers else ANY_LIFE
+    def _group_id_of(self, node: NodeId) -> str:
+        return self.receivers[node].group_id if node in self.receivers else ANY_GROUP_ID
 
     def _may_mix(self, sender: NodeId, receiver: RaftNode) -> bool:
-        return may_be_the_same(self._life_of(sender), receiver.life)
+        return may_be_the_same(self._group_id_of(sender), receiver.group_id)
 
     def known_by(self, asker: NodeId, peer: NodeId) -> int | None:
         """Returns the highest log version that `peer` supports, or None if `peer` cannot reach `asker`."""
@@ -86,7 +86,7 @@ class MemoryNetwork:
 
 
 class MemoryTransport:
-    """Implements `raft.node.Transport` for one node of a `MemoryNetwork`."""
+    """Implements `Transport` for one node of a `MemoryNetwork`."""
 
     def __init__(self, network: MemoryNetwork, node: NodeId) -> None:
         self._network = network

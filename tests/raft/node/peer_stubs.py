@@ -9,13 +9,13 @@ from typing import Any
 from aiohttp import ClientResponse
 from aiohttp.test_utils import TestClient
 
-from mufakat_server.raft.admission.trust import reported_life
-from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.admission.cluster_id import ClusterId
+from mufakat_server.raft.admission.group_identity import UNKNOWN_GROUP_ID
+from mufakat_server.raft.admission.trust import reported_group_id
 from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply
 from mufakat_server.raft.core.types import Configuration, HardState
-from mufakat_server.raft.group_identity import UNKNOWN_LIFE
 from mufakat_server.raft.hooks import ServiceHooks
-from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.messaging.peer_messages import PeerMessage
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.codec import encode, encode_for, take_frame
 from mufakat_server.raft.transport.identity import NODE_HEADER, Identity
@@ -42,12 +42,12 @@ class StubNode:
         self.follow("c")
 
     @property
-    def life(self) -> str:
-        return reported_life(self.core)
+    def group_id(self) -> str:
+        return reported_group_id(self.core)
 
-    @life.setter
-    def life(self, life: str) -> None:
-        self.core.standing.life = life
+    @group_id.setter
+    def group_id(self, group_id: str) -> None:
+        self.core.admission.group_id = group_id
 
     def follow(self, leader: str) -> None:
         self.core.state.leader = leader
@@ -61,7 +61,7 @@ class StubNode:
 
 def peers_of(node: StubNode, cluster: ClusterId | None = None) -> Peers:
     """Returns a `Peers` object for this node and this cluster id."""
-    identity = Identity("a", "h:1", SECRET, {"lock": "a1"}, lambda: {"lock": node.life}, cluster or ClusterId())
+    identity = Identity("a", "h:1", SECRET, {"lock": "a1"}, lambda: {"lock": node.group_id}, cluster or ClusterId())
     return Peers(identity, {"lock": node}, {}, on_failure=lambda _: None)
 
 
@@ -75,9 +75,11 @@ def encode_frame(messages: list[tuple[str, PeerMessage]]) -> bytes:
     return take_frame(deque(encode_for(*each) for each in messages))
 
 
-def headers_of(peer: str, incarnation: str, life: str = UNKNOWN_LIFE, *, cluster: str = "") -> dict[str, str]:
+def headers_of(peer: str, incarnation: str, group_id: str = UNKNOWN_GROUP_ID, *, cluster: str = "") -> dict[str, str]:
     """Returns the headers that `peer` sends with each request."""
-    identity = Identity(peer, f"{peer}:1", SECRET, {"lock": incarnation}, lambda: {"lock": life}, ClusterId(cluster))
+    identity = Identity(
+        peer, f"{peer}:1", SECRET, {"lock": incarnation}, lambda: {"lock": group_id}, ClusterId(cluster)
+    )
     return identity.request_headers()
 
 

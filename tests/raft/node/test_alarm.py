@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mufakat_server.raft import alarm
-from mufakat_server.raft.alarm import Alarm
+from mufakat_server.raft.runtime import alarm
+from mufakat_server.raft.runtime.alarm import Alarm
 from tests.helpers import ManualClock
 
 

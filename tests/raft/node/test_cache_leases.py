@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.hooks import RESTORED_TOPIC, ServiceHooks
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.cache.local.coherence import Coherence

@@ -1,4 +1,5 @@
-"""Tests that the cluster id keeps clusters apart, even with the same node ids and secret (raft/cluster_id.py)."""
+"""Tests that the cluster id keeps clusters apart, even with the same node ids and secret
+(raft/admission/cluster_id.py)."""
 
 import asyncio
 from unittest.mock import AsyncMock, Mock, call
@@ -7,11 +8,11 @@ import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
+from mufakat_server.raft.admission.cluster_id import ClusterId
 from mufakat_server.raft.admission.messages import OTHER_CLUSTER, JoinRequest
-from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntries, RequestVote
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.peer_messages import ADD, MemberChange, MemberChangeReply
+from mufakat_server.raft.messaging.peer_messages import ADD, MemberChange, MemberChangeReply
 from mufakat_server.raft.transport import peers as peers_module
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, Identity
 from mufakat_server.raft.transport.peers import JoinClient
@@ -167,7 +168,7 @@ def test_invalid_cluster_id_is_not_learned(said):
 
 
 async def test_storing_a_learned_id_is_retried_while_the_disk_is_full(monkeypatch):
-    monkeypatch.setattr("mufakat_server.raft.cluster_id.KEEP_SECONDS", 0.01)
+    monkeypatch.setattr("mufakat_server.raft.admission.cluster_id.KEEP_SECONDS", 0.01)
     keep = Mock(side_effect=[OSError("no room"), OSError("no room"), None])
     cluster = ClusterId(keep=keep)
     keeping = asyncio.create_task(cluster.keep_learned())

@@ -4,11 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from mufakat_server.common.wire import WireError, pack, unpack
+from mufakat_server.raft.admission.group_identity import given_group_id
 from mufakat_server.raft.admission.messages import ADMITTED, EMPTY, REFUSED, TOO_OLD, WAIT, JoinReply, JoinRequest
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, SnapshotMeta
-from mufakat_server.raft.group_identity import given_life
-from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.messaging.peer_messages import PeerMessage
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.transport.codec import (
     decode,
@@ -45,7 +45,9 @@ def test_a_frame_holds_messages_of_several_groups_in_their_order():
 
 
 @pytest.mark.parametrize(
-    ("later", "fields"), [({}, 7), ({"life": given_life()}, 8), ({"lease_ms": 600}, 9)], ids=["none", "life", "lease"]
+    ("later", "fields"),
+    [({}, 7), ({"group_id": given_group_id()}, 8), ({"lease_ms": 600}, 9)],
+    ids=["none", "group_id", "lease"],
 )
 def test_snapshot_metadata_round_trips_and_has_later_fields_only_if_they_are_set(later, fields):
     """An earlier release reads seven fields. It is never a member of a group that has an identity."""

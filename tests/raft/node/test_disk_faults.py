@@ -7,9 +7,9 @@ from contextlib import suppress
 import pytest
 from structlog.testing import capture_logs
 
-from mufakat_server.raft import node as node_module
 from mufakat_server.raft.errors import OutcomeUnknown, StorageFailed
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node import node as node_module
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.snapshots import snapshotter
 from tests.helpers import eventually
 from tests.raft.node.group import Group

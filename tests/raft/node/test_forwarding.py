@@ -12,10 +12,10 @@ from mufakat_server.raft.core.messages import AppendEntries
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import ReadState
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind
-from mufakat_server.raft.driver import Driver
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
 from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
-from mufakat_server.raft.peer_messages import REFUSED_NOT_LEADING, REFUSED_OVERLOADED, Forward, ForwardReply
+from mufakat_server.raft.messaging.peer_messages import REFUSED_NOT_LEADING, REFUSED_OVERLOADED, Forward, ForwardReply
+from mufakat_server.raft.node.driver import Driver
 from mufakat_server.raft.requests.proposals import PROPOSAL_OVERHEAD_BYTES, Proposal, Proposals
 from mufakat_server.raft.requests.read_index import ASK_AGAIN_MS, ReadIndexClient
 from tests.raft.core.replica import Replica, follower_of, win

@@ -10,7 +10,7 @@ from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, ReadIndex
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.errors import TooLarge
-from mufakat_server.raft.message_limits import (
+from mufakat_server.raft.messaging.limits import (
     COMMAND_BYTES_MAX,
     ENTRY_OVERHEAD_BYTES,
     HELD_BYTES_MAX,
@@ -18,7 +18,7 @@ from mufakat_server.raft.message_limits import (
     NUMBER_BYTES,
     check_limits,
 )
-from mufakat_server.raft.peer_messages import Forward, ForwardReply, PeerMessage
+from mufakat_server.raft.messaging.peer_messages import Forward, ForwardReply, PeerMessage
 from mufakat_server.raft.transport.codec import decode_frame, encode_for, take_frame
 
 #: The largest number and the longest node id that a message can contain.

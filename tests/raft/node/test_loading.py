@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from mufakat_server.raft.errors import StillLoading
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from tests.helpers import eventually
 from tests.raft.node.group import Group, ListMachine, each_turn_until
 from tests.raft.node.joining_group import AdmittingGroup

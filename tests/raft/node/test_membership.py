@@ -5,14 +5,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from mufakat_server.raft.admission.joining import answer
 from mufakat_server.raft.admission.messages import TOO_OLD, WAIT, JoinReply, JoinRequest
 from mufakat_server.raft.core.errors import ConfigurationBusy
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.errors import MembershipRefused, NoLeader, NotDone, OutcomeUnknown, RaftError, Stopping
-from mufakat_server.raft.joining import answer
-from mufakat_server.raft.membership import CHANGE_SECONDS_MAX
-from mufakat_server.raft.peer_messages import ADD, REMOVE, MemberChange
+from mufakat_server.raft.group.membership import CHANGE_SECONDS_MAX
+from mufakat_server.raft.messaging.peer_messages import ADD, REMOVE, MemberChange
 from tests.helpers import eventually
 from tests.raft.node.joining_group import AdmittingGroup
 

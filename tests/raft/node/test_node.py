@@ -7,7 +7,7 @@ import pytest
 from mufakat_server.raft.core.messages import RequestVoteReply
 from mufakat_server.raft.core.types import EntryKind, Role
 from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown, Overloaded, Stopping
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.snapshots.interval import BYTES_PER_WORK
 from mufakat_server.raft.state_machine import ApplyContext
 from tests.helpers import eventually

@@ -11,18 +11,23 @@ from structlog.testing import capture_logs
 
 from mufakat_server.common.telemetry.logs import SparseLog
 from mufakat_server.common.wire import unpack
-from mufakat_server.raft.admission.messages import EMPTY, OTHER_LIFE, WAIT, JoinRequest
+from mufakat_server.raft.admission.cluster_id import ClusterId
+from mufakat_server.raft.admission.group_identity import (
+    ANY_GROUP_ID,
+    UNKNOWN_GROUP_ID,
+    given_group_id,
+    restored_group_id,
+)
+from mufakat_server.raft.admission.messages import EMPTY, OTHER_GROUP_ID, WAIT, JoinRequest
 from mufakat_server.raft.admission.trust import does_reply_count
-from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
 from mufakat_server.raft.core.types import NO_NODE, Role, SnapshotMeta
-from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, given_life, restored_life
 from mufakat_server.raft.hooks import ServiceHooks
-from mufakat_server.raft.peer_messages import SnapshotChunk
-from mufakat_server.raft.queries import Queries
+from mufakat_server.raft.messaging.peer_messages import SnapshotChunk
+from mufakat_server.raft.messaging.queries import Queries
 from mufakat_server.raft.transport import routes, timeouts
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request, encode_chunk
-from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, GROUP_IDS_HEADER, KNOWN_HEADER
 from mufakat_server.raft.transport.peers import peer_url
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
@@ -38,7 +43,7 @@ from tests.raft.node.peer_stubs import (
     vote,
 )
 
-OURS, THEIRS = restored_life(1), restored_life(1)
+OURS, THEIRS = restored_group_id(1), restored_group_id(1)
 
 
 async def ask_admission(client: TestClient, headers: dict[str, str], asked: str = "d") -> aiohttp.ClientResponse:
@@ -114,7 +119,7 @@ async def test_non_member_may_request_admission_but_not_for_another_node(node, c
 async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data(client):
     """Otherwise a node of that release with an empty disk would create a second group."""
     headers = headers_of("d", "d1")
-    del headers[LIVES_HEADER], headers[KNOWN_HEADER]
+    del headers[GROUP_IDS_HEADER], headers[KNOWN_HEADER]
 
     response = await ask_admission(client, headers)
 
@@ -174,36 +179,38 @@ async def test_logging_of_unreadable_frames_is_rate_limited(node, client, monkey
 
 
 @pytest.mark.parametrize(
-    ("life", "is_accepted"),
-    [(OURS, True), (ANY_LIFE, True), (THEIRS, False), (UNKNOWN_LIFE, False)],
+    ("group_id", "is_accepted"),
+    [(OURS, True), (ANY_GROUP_ID, True), (THEIRS, False), (UNKNOWN_GROUP_ID, False)],
     ids=["same", "empty log", "other", "unknown"],
 )
-async def test_requests_and_replies_with_another_group_identity_are_always_rejected(node, client, life, is_accepted):
+async def test_requests_and_replies_with_another_group_identity_are_always_rejected(
+    node, client, group_id, is_accepted
+):
     """This holds even for a known member while there is no leader."""
-    node.life = OURS
-    assert does_reply_count(node.core, "b", "b1", life) is is_accepted
+    node.group_id = OURS
+    assert does_reply_count(node.core, "b", "b1", group_id) is is_accepted
 
     node.follow(NO_NODE)
 
-    assert (await vote(client, headers_of("b", "b1", life))).status == (200 if is_accepted else 403)
+    assert (await vote(client, headers_of("b", "b1", group_id))).status == (200 if is_accepted else 403)
 
 
 async def test_earlier_release_is_accepted_unless_the_group_was_restored(node, client):
     """An earlier release sends no group identity, and restored data always has one."""
     node.follow(NO_NODE)
     headers = headers_of("b", "b1")
-    del headers[LIVES_HEADER]
+    del headers[GROUP_IDS_HEADER]
 
-    for node.life, status in ((UNKNOWN_LIFE, 200), (given_life(), 200), (OURS, 403)):
+    for node.group_id, status in ((UNKNOWN_GROUP_ID, 200), (given_group_id(), 200), (OURS, 403)):
         assert (await vote(client, headers)).status == status
 
 
 async def test_stream_can_update_the_group_identity_of_its_sender(node, client):
     """A node may learn its group identity while the stream is open."""
     node.follow(NO_NODE)
-    node.life = OURS
+    node.group_id = OURS
     questions = [RequestVote("b", "a", 4, sequence, 9, 3) for sequence in (1, 2)]
-    headers = headers_of("b", "b1", ANY_LIFE)
+    headers = headers_of("b", "b1", ANY_GROUP_ID)
     async with client.ws_connect("/raft/stream", headers=headers) as stream:
         for said, question in zip((THEIRS, OURS), questions, strict=True):
             await stream.send_str(f"lock={said}")
@@ -215,20 +222,20 @@ async def test_stream_can_update_the_group_identity_of_its_sender(node, client):
 
 async def test_reply_carries_the_current_incarnation_and_group_identity(node, client):
     """The receiver can then ignore replies from a replaced disk or from another group identity."""
-    for node.life in (ANY_LIFE, OURS):
+    for node.group_id in (ANY_GROUP_ID, OURS):
         said = (await vote(client, headers_of("b", "b1", OURS))).headers
 
-        assert (said["X-Mufakat-Incarnations"], said[LIVES_HEADER]) == ("lock=a1", f"lock={node.life}")
+        assert (said["X-Mufakat-Incarnations"], said[GROUP_IDS_HEADER]) == ("lock=a1", f"lock={node.group_id}")
 
 
 async def test_admission_request_with_another_group_identity_reports_the_mismatch(node, client):
     node.follow(NO_NODE)
-    node.life = OURS
+    node.group_id = OURS
 
     response = await ask_admission(client, headers_of("b", "b1", THEIRS), "b")
 
     reply = decode_admission_reply(await response.read())
-    assert reply.verdict == OTHER_LIFE
+    assert reply.verdict == OTHER_GROUP_ID
     assert "stop b, move its folder of the group lock away and restart it" in reply.reason
 
 

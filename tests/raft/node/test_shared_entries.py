@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.peer_messages import ForwardReply
+from mufakat_server.raft.messaging.peer_messages import ForwardReply
 from mufakat_server.raft.requests.proposals import SHARING_BYTES_MAX, SHARING_MAX, Proposal
 from mufakat_server.raft.state_machine import ApplyContext
 from tests.raft.node.forwarding_follower import Follower

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 from structlog.testing import capture_logs
 
-from mufakat_server.raft.applier import SLOW_SECONDS, Applier
 from mufakat_server.raft.core.types import Entry, EntryKind, SnapshotMeta
 from mufakat_server.raft.hooks import UNTIMED
+from mufakat_server.raft.runtime.applier import SLOW_SECONDS, Applier
 from mufakat_server.services.base.node.slow_entries import log_slow_entry
 from mufakat_server.services.base.replicated.envelope import encode_command, join_commands
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine

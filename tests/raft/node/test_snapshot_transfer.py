@@ -8,8 +8,8 @@ import pytest
 
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot
 from mufakat_server.raft.core.types import Configuration, SnapshotMeta
-from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.peer_messages import SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.messaging.peer_messages import SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.snapshots import transfer
 from mufakat_server.raft.transport.codec import decode_chunk_reply, encode_chunk_reply
 from tests.helpers import eventually

@@ -11,12 +11,12 @@ import uvloop
 from aiohttp import ClientSession, WSMsgType, web
 
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
+from mufakat_server.raft.admission.group_identity import ANY_GROUP_ID, given_group_id
 from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
 from mufakat_server.raft.core.types import Entry, EntryKind
-from mufakat_server.raft.group_identity import ANY_LIFE, given_life
-from mufakat_server.raft.peer_messages import Forward
-from mufakat_server.raft.queries import Queries
+from mufakat_server.raft.messaging.peer_messages import Forward
+from mufakat_server.raft.messaging.queries import Queries
 from mufakat_server.raft.transport import client as client_module
 from mufakat_server.raft.transport.client import BACKLOG_BYTES_MAX, HEARTBEATS_MAX, PeerLink
 from mufakat_server.raft.transport.codec import decode_frame
@@ -250,20 +250,20 @@ async def test_forwarded_commands_in_the_send_queue_are_limited_so_that_replies_
 
 async def test_link_sends_its_group_identity_first_and_whenever_it_changes(wire, link):
     """A node may learn its group identity while the stream is open."""
-    heard, life = ReceivedFrames(), given_life()
+    heard, group_id = ReceivedFrames(), given_group_id()
     reply = AppendEntriesReply("a", "b", 1, 1, True)
 
-    for said in (ANY_LIFE, ANY_LIFE, life, life):
-        link._lives = lambda said=said: {"lock": said}
+    for said in (ANY_GROUP_ID, ANY_GROUP_ID, group_id, group_id):
+        link._group_ids = lambda said=said: {"lock": said}
         link.send("lock", reply)
         link.flush()
 
     Stream(Wire(), heard.hear).data_received(wire.written)
     assert [data.decode() if kind == TEXT else "" for kind, data in heard] == [
-        f"lock={ANY_LIFE}",
+        f"lock={ANY_GROUP_ID}",
         "",
         "",
-        f"lock={life}",
+        f"lock={group_id}",
         "",
         "",
     ]

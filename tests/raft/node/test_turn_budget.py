@@ -14,10 +14,10 @@ from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration
-from mufakat_server.raft.driver import TURN_WORK_MAX, Driver
 from mufakat_server.raft.errors import NoLeader, RaftError
 from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
-from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.messaging.peer_messages import PeerMessage
+from mufakat_server.raft.node.driver import TURN_WORK_MAX, Driver
 from mufakat_server.services.base.replicated.command import Command
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine, ServiceMachine

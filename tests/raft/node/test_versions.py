@@ -1,4 +1,4 @@
-"""Tests how a leader tracks the log versions of its members and rejects outdated nodes (raft/versions.py)."""
+"""Tests how a leader tracks the log versions of its members and rejects outdated nodes (raft/group/versions.py)."""
 
 import asyncio
 
@@ -7,8 +7,8 @@ import pytest
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
 from mufakat_server.raft.core.messages import RequestVote
 from mufakat_server.raft.errors import MembershipRefused
-from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.peer_messages import ADD, BIND, MemberChange
+from mufakat_server.raft.messaging.peer_messages import ADD, BIND, MemberChange
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.raft.transport.identity import KNOWN_HEADER, PeerClaims
 from tests.helpers import eventually

@@ -11,8 +11,8 @@ import pytest
 
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import HardState, SnapshotMeta
-from mufakat_server.raft.disk import DiskClosed, DiskQueue
 from mufakat_server.raft.storage import DiskFull, Storage
+from mufakat_server.raft.storage.disk_queue import DiskClosed, DiskQueue
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.raft.storage.builders import indexes, meta, recover, reopen, write_of
 from tests.raft.storage.workloads import snapshot_file

@@ -42,10 +42,10 @@ PAYLOADS = [Payload(key, ref_of(data), data) for key in (1, 2, 2_000) for data i
 MANIFEST = [page_of([each[:2] for each in part]) for part in (PAYLOADS[:2], PAYLOADS[2:])]
 
 
-@pytest.mark.parametrize("life", DIGESTS, ids=["format 1", "format 2"])
-def test_every_kind_of_record_and_file_has_a_stable_format(life: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("group_id", DIGESTS, ids=["format 1", "format 2"])
+def test_every_kind_of_record_and_file_has_a_stable_format(group_id: str, tmp_path: Path) -> None:
     """A format change needs a new version number, and data of its release in tests/released/data."""
-    members = replace(meta(0).configuration, life=life)
+    members = replace(meta(0).configuration, group_id=group_id)
     places = [replace(meta(index), configuration=members) for index in (4, 9, 20)]
     storage, _ = open_storage(tmp_path, segment_bytes=SEGMENT_BYTES, random=Random(1))
     storage.write([Persist(HardState(1, "node1"), (entry(1, kind=EntryKind.NOOP, data=b""),))])
@@ -65,8 +65,8 @@ def test_every_kind_of_record_and_file_has_a_stable_format(life: str, tmp_path: 
     encoder = BackupEncoder(BackupHead(1_700_000_000_000, "lock", "node1", "0.1.0", "c-7f3a"), places[0])
     files += [encoder.begin(), encoder.chunk(b"state"), encoder.end()]
 
-    assert sha256(repr(files).encode()).hexdigest() == DIGESTS[life]
-    assert segments(tmp_path)[-1].read_bytes()[8] == (2 if life else 1)
+    assert sha256(repr(files).encode()).hexdigest() == DIGESTS[group_id]
+    assert segments(tmp_path)[-1].read_bytes()[8] == (2 if group_id else 1)
     recovered = recover(tmp_path)
     assert (recovered.snapshot, indexes(recovered)) == (places[2], [21])
 

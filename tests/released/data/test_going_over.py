@@ -79,7 +79,7 @@ def test_log_contains_nothing_that_fc3f489_cannot_read(world: World) -> None:
 
     def configurations() -> set[tuple[str, int]]:
         nodes = [node.context.nodes["cache"] for node in world.nodes.values() if node.context is not None]
-        return {(node.core.configuration.life, node.core.configuration.lease_ms) for node in nodes}
+        return {(node.core.configuration.group_id, node.core.configuration.lease_ms) for node in nodes}
 
     before = configurations()
     world.nodes["n3"].start()

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from mufakat_server.common.system.disk_space import DiskSpace
-from mufakat_server.raft.disk_limits import DiskUsage
+from mufakat_server.raft.storage.disk_limits import DiskUsage
 from mufakat_server.services.base.node.space.disk import GroupFiles, plan_disk
 
 MIB, GIB = 1 << 20, 1 << 30

@@ -14,9 +14,9 @@ from structlog.testing import capture_logs
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.system.disk_space import DiskSpace
-from mufakat_server.raft.group_identity import made_us
+from mufakat_server.raft.admission.group_identity import made_us
 from mufakat_server.raft.storage.backup import verify_backup
-from mufakat_server.raft.storage.incarnation import load_life
+from mufakat_server.raft.storage.incarnation import load_group_id
 from mufakat_server.services.app import QUOTAS, create_app, serve
 from mufakat_server.services.base.node.environment import SYSTEM, Environment
 from mufakat_server.services.protocols.http.routes import CONTEXT
@@ -86,11 +86,13 @@ async def test_the_same_seed_gives_the_same_ids_and_random_state(tmp_path, outsi
 async def test_group_identities_and_backups_use_the_injected_wall_clock(tmp_path, outside):
     async with serving(create_app(settings_of(tmp_path, groups="lock"), outside)) as client:
         await ready(client)
-        life = await eventually(lambda: load_life(tmp_path / "data" / "lock", fresh=False, files=outside.files))
+        group_id = await eventually(
+            lambda: load_group_id(tmp_path / "data" / "lock", fresh=False, files=outside.files)
+        )
         response = await client.get("/admin/backup?group=lock")
         (tmp_path / "lock.backup").write_bytes(await response.read())
 
-    assert made_us(life) == WALL_US
+    assert made_us(group_id) == WALL_US
     assert verify_backup(tmp_path / "lock.backup").head.taken_ms == WALL_US // 1_000
 
 

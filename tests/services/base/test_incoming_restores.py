@@ -13,7 +13,7 @@ from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.incarnation import take_incarnation
 from mufakat_server.services.base.node import incoming_restores
 from mufakat_server.services.base.node.incoming_restores import IncomingRestores
-from mufakat_server.services.tools.offline.restore import life_of, load_backup, write_group
+from mufakat_server.services.tools.offline.restore import group_id_of, load_backup, write_group
 from tests.helpers import eventually
 from tests.services.backups import backup_in
 from tests.services.crash_injection import STEPS_MAX, run_until
@@ -44,59 +44,59 @@ def start(data_dir):
     with closing(storage):
         incarnation = take_incarnation(data_dir / "lock", fresh=recovered.fresh)
     assert [*data_dir.parent.rglob("*.incoming-*")] == []
-    return life_of(data_dir / "lock"), incarnation
+    return group_id_of(data_dir / "lock"), incarnation
 
 
 @pytest.mark.long
 def test_a_node_that_dies_during_the_installation_keeps_its_incarnation(group, tmp_path):
     """A leader may have bound that incarnation, and would reject another one."""
-    lives = set()
+    group_ids = set()
     for step in range(STEPS_MAX):
         data_dir = linked(tmp_path / str(step))
         _, incarnation = start(data_dir)
         restores = restores_of(data_dir)
-        incoming = asyncio.run(restores.begin("lock", group.life, 1))
+        incoming = asyncio.run(restores.begin("lock", group.group_id, 1))
         write_group(group, incoming.folder / "lock", voters=["node1"])
         restores.finish([incoming])
 
         run = run_until(step, lambda restores=restores: asyncio.run(restores.close()))
 
-        life, kept = start(data_dir)
+        group_id, kept = start(data_dir)
         assert kept == incarnation, run.killed_before
-        lives.add(life)
+        group_ids.add(group_id)
         if not run.killed_before:
             break
-    assert lives == {"", group.life} and life == group.life
+    assert group_ids == {"", group.group_id} and group_id == group.group_id
 
 
 @pytest.mark.long
 def test_a_node_that_dies_while_it_undoes_a_restore_has_all_of_it_or_nothing(group, tmp_path):
-    lives = set()
+    group_ids = set()
     for step in range(STEPS_MAX):
         data_dir = linked(tmp_path / str(step))
         write_group(group, data_dir / "lock", voters=["node1"])
         restores = restores_of(data_dir)
-        restores.undo("lock", group.life, group.index)
+        restores.undo("lock", group.group_id, group.index)
 
         run = run_until(step, lambda restores=restores: asyncio.run(restores.close()))
 
-        lives.add(life := start(data_dir)[0])
+        group_ids.add(group_id := start(data_dir)[0])
         if not run.killed_before:
             break
-    assert lives == {"", group.life} and life == ""
+    assert group_ids == {"", group.group_id} and group_id == ""
 
 
 async def test_a_restore_is_not_undone_if_an_entry_has_arrived_in_the_meantime(group, tmp_path):
     meta = write_group(group, tmp_path / "lock", voters=["node1"])
     restores = restores_of(tmp_path)
-    restores.undo("lock", group.life, group.index)
+    restores.undo("lock", group.group_id, group.index)
     entry = Entry(meta.index + 1, meta.term + 1, meta.time_ms, EntryKind.NOOP, b"")
     with closing(open_storage(tmp_path / "lock")[0]) as storage:
         storage.write([Persist(HardState(entry.term), (entry,))])
 
     await restores.close()
 
-    assert life_of(tmp_path / "lock") == group.life
+    assert group_id_of(tmp_path / "lock") == group.group_id
 
 
 async def test_the_files_of_a_restore_are_deleted_when_the_node_joins_without_them(group, tmp_path, monkeypatch):
@@ -108,7 +108,7 @@ async def test_the_files_of_a_restore_are_deleted_when_the_node_joins_without_th
         return has_joined
 
     task = asyncio.create_task(restores.delete_needless(has_data))
-    incoming = await restores.begin("lock", group.life, 1)
+    incoming = await restores.begin("lock", group.group_id, 1)
     await eventually(lambda: len(asked) > 1)
     assert incoming.folder.exists()
 

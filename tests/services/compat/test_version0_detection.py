@@ -10,7 +10,7 @@ from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMet
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.files import RealFiles
-from mufakat_server.raft.storage.incarnation import VERSION_NAME, load_initial_version, save_life
+from mufakat_server.raft.storage.incarnation import VERSION_NAME, load_initial_version, save_group_id
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.compat.detection import beginning_of
 from mufakat_server.services.server import process_file
@@ -18,7 +18,7 @@ from mufakat_server.services.server.process_file import PROCESS_NAME, reserve
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import write_initial_log
 
-LIFE = "g0006449c1d2e3f-9c0d1e77a1b2"
+GROUP_ID = "g0006449c1d2e3f-9c0d1e77a1b2"
 
 
 def write_log(directory: Path) -> None:
@@ -67,7 +67,7 @@ def noted_process(data_dir: Path) -> None:
 
 def met_members(data_dir: Path) -> None:
     """Leaves only the group identity, as in a copy of the group's folder without the PROCESS file."""
-    save_life(data_dir / "lock", LIFE)
+    save_group_id(data_dir / "lock", GROUP_ID)
 
 
 @pytest.mark.parametrize("leave", [noted_process, met_members])
@@ -83,7 +83,7 @@ def test_a_log_that_a6f0564_has_used_follows_the_current_rules(tmp_path, leave):
 
 def test_a_restored_log_that_never_ran_follows_the_current_rules(tmp_path):
     """No node has written a PROCESS file yet, so only the restored snapshot shows that the log is not version 0."""
-    restored = Configuration(("node1",), life=LIFE.replace("g", "r", 1))
+    restored = Configuration(("node1",), group_id=GROUP_ID.replace("g", "r", 1))
     meta = SnapshotMeta(9, 1, 1_000, restored)
     write_initial_log(tmp_path / "lock", meta, [b"\x91\xc4\x01\x00"])
 

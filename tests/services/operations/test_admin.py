@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.admission.cluster_id import ClusterId
 from mufakat_server.raft.core.types import Configuration, Role
 from mufakat_server.raft.reporting.status import NodeStatus
 from mufakat_server.services.base.node.context import NodeContext

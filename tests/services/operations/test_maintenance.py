@@ -13,7 +13,7 @@ import pytest
 from aiohttp.test_utils import TestClient
 
 from mufakat_server.raft.errors import NoLeader, Stopping
-from mufakat_server.raft.membership import Membership
+from mufakat_server.raft.group.membership import Membership
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.backup import backup_chunks, verify_backup
 from mufakat_server.services.base.node.last_backup import FILE_NAME

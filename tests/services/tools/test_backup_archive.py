@@ -15,7 +15,7 @@ from mufakat_server.raft.storage import StorageError
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.tools.launcher.recovery import restoring
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all, write_archive
-from mufakat_server.services.tools.offline.restore import life_of
+from mufakat_server.services.tools.offline.restore import group_id_of
 from tests.services.backups import archive_of, backup_in, backup_of
 
 GROUPS = ("lock", "queue", "cache")
@@ -115,7 +115,7 @@ def test_local_restore_checks_all_groups_before_it_writes_one(run, archive, tmp_
     assert run("restore", archive, "--topology", "combined").exit_code == 3
     assert [*(tmp_path / "home").glob("*/*/data/lock")] == []
     assert run("restore", archive, "--topology", "combined", "--group", "lock").exit_code == 0
-    assert life_of(folder / "lock") and not (folder / "queue").exists()
+    assert group_id_of(folder / "lock") and not (folder / "queue").exists()
 
 
 def test_interrupted_local_restore_continues_with_the_other_groups(run, archive, tmp_path, monkeypatch):
@@ -129,10 +129,10 @@ def test_interrupted_local_restore_continues_with_the_other_groups(run, archive,
     with monkeypatch.context() as patch:
         patch.setattr(restoring, "write_group", fail_at_the_queue)
         assert run("restore", archive, "--topology", "combined").exit_code == 1
-    life = life_of(folder / "lock")
+    group_id = group_id_of(folder / "lock")
 
     assert run("restore", archive, "--topology", "combined").exit_code == 0
-    assert life_of(folder / "lock") == life and all(life_of(folder / group) for group in GROUPS)
+    assert group_id_of(folder / "lock") == group_id and all(group_id_of(folder / group) for group in GROUPS)
 
 
 def test_backup_of_a_disk_with_several_groups_goes_to_standard_output(run, archive, tmp_path, capfdbinary):

@@ -12,7 +12,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from mufakat_server.common.settings.parsers import GROUPS
-from mufakat_server.raft.group_identity import founded_life
+from mufakat_server.raft.admission.group_identity import founded_group_id
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
 from mufakat_server.services.tools.launcher.recovery.backup_output import standard_output
@@ -93,7 +93,7 @@ def test_ambiguous_folder_stops_only_a_restore_that_would_send_data(node, tmp_pa
     """The restore job of the Helm chart may run again after the cluster has data."""
     node.status = {"empty": empty}
     for year in (2020, 2021):
-        data = archive_of(["lock"], backup=lambda group: backup_of(group, founded_life()))
+        data = archive_of(["lock"], backup=lambda group: backup_of(group, founded_group_id()))
         (tmp_path / f"mufakat-{year}0101T000000Z.zip").write_bytes(data)
 
     assert (run("restore", "--if-empty", "--node", node.address, tmp_path).exit_code, node.posted) == (code, [])

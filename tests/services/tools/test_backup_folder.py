@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.raft.group_identity import founded_life, given_life, restored_life
+from mufakat_server.raft.admission.group_identity import founded_group_id, given_group_id, restored_group_id
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
 from mufakat_server.services.tools.launcher.recovery.backup_files import delete_partial
@@ -17,7 +17,7 @@ from mufakat_server.services.tools.launcher.recovery.temporary_files import in_u
 from tests.services.backups import archive_of, backup_of
 from tests.services.tools.commands import run, told
 
-OLD, NEW = founded_life(), founded_life()
+OLD, NEW = founded_group_id(), founded_group_id()
 
 
 @pytest.fixture
@@ -27,9 +27,11 @@ def nightly(tmp_path, tmp_path_factory, monkeypatch):
     days = count(1)
 
     def back_up(lock, cache=OLD, *, is_empty=False):
-        day, lives = next(days), {"lock": lock, "cache": cache}
+        day, group_ids = next(days), {"lock": lock, "cache": cache}
         file = tmp_path / f"mufakat-202601{day:02}T000000Z.zip"
-        file.write_bytes(archive_of(lives, backup=lambda it: backup_of(it, lives[it], index=day, is_empty=is_empty)))
+        file.write_bytes(
+            archive_of(group_ids, backup=lambda it: backup_of(it, group_ids[it], index=day, is_empty=is_empty))
+        )
         delete_older(file, keep=2, earlier={*tmp_path.iterdir()})
         return file
 
@@ -38,11 +40,11 @@ def nightly(tmp_path, tmp_path_factory, monkeypatch):
 
 @pytest.mark.parametrize(
     ("before", "after"),
-    [(OLD, NEW), ("", NEW), (given_life(), ""), (restored_life(1), NEW)],
+    [(OLD, NEW), ("", NEW), (given_group_id(), ""), (restored_group_id(1), NEW)],
     ids=["usual", "old release before", "old release after", "restored before"],
 )
 def test_last_backup_of_a_lost_group_stays_and_the_user_must_choose(nightly, tmp_path, capsys, before, after):
-    files = [nightly(life) for life in (before, before, after, after, after, after)]
+    files = [nightly(group_id) for group_id in (before, before, after, after, after, after)]
     text = f"{files[1]} is the last backup of an earlier group identity of `lock`."
 
     refused, verified = run("restore", tmp_path), run("verify-backup", tmp_path)
@@ -64,7 +66,7 @@ def test_archive_of_the_first_format_is_protected(nightly, tmp_path):
 
 
 def test_group_that_gets_its_first_identity_is_not_new(nightly, tmp_path, capsys):
-    files = [nightly(life) for life in ("", *[given_life()] * 2)]
+    files = [nightly(group_id) for group_id in ("", *[given_group_id()] * 2)]
 
     assert (sorted(tmp_path.iterdir()), capsys.readouterr().err) == (files[1:], "")
 
@@ -72,9 +74,9 @@ def test_group_that_gets_its_first_identity_is_not_new(nightly, tmp_path, capsys
 @pytest.mark.parametrize("is_last", [True, False])
 def test_last_backup_before_a_restore_stays_unless_it_was_restored(nightly, tmp_path, is_last):
     first, last = nightly(OLD), nightly(OLD)
-    life = restored_life(verify_all(last if is_last else first)[0].checksum)
+    group_id = restored_group_id(verify_all(last if is_last else first)[0].checksum)
     for _ in range(3):
-        nightly(life)
+        nightly(group_id)
 
     result = run("restore", tmp_path, "--group", "lock")
 
@@ -85,7 +87,7 @@ def test_series_of_empty_groups_neither_fills_the_folder_nor_replaces_the_data(n
     nightly(NEW, is_empty=True)
     good = nightly(OLD)
 
-    files = [nightly(founded_life(), is_empty=True) for _ in range(9)]
+    files = [nightly(founded_group_id(), is_empty=True) for _ in range(9)]
 
     assert sorted(tmp_path.iterdir()) == [good, *files[-3:]]
 
@@ -130,14 +132,14 @@ def test_compressed_backup_is_not_skipped_silently(nightly, tmp_path, is_newest)
     assert result.exit_code == (3 if is_newest else 0) and f"{file}.gz" in result.stderr
 
 
-@pytest.mark.parametrize("life", [OLD, NEW], ids=["same", "other"])
-def test_complete_backup_deletes_an_incomplete_one_of_the_same_identity(nightly, tmp_path, life):
+@pytest.mark.parametrize("group_id", [OLD, NEW], ids=["same", "other"])
+def test_complete_backup_deletes_an_incomplete_one_of_the_same_identity(nightly, tmp_path, group_id):
     incomplete = tmp_path / "mufakat-latest.zip.without-cache"
     incomplete.write_bytes(archive_of(["lock"], backup=lambda group: backup_of(group, OLD)))
 
-    nightly(life)
+    nightly(group_id)
 
-    assert incomplete.exists() == (life != OLD)
+    assert incomplete.exists() == (group_id != OLD)
 
 
 def test_retention_deletes_only_its_own_old_files_and_never_the_new_one(tmp_path):

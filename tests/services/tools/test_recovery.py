@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 import pytest
 
+from mufakat_server.raft.admission.group_identity import is_restored
 from mufakat_server.raft.core.types import HardState
-from mufakat_server.raft.group_identity import is_restored
 from mufakat_server.raft.storage import Recovered, RecoveryUnfinished, open_storage
 from mufakat_server.raft.storage.files import RealFile
 from mufakat_server.raft.storage.reading import reading
@@ -25,7 +25,7 @@ from mufakat_server.services.tools.offline import recovery
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import CounterJump
 from tests.services.base.failing_start import last_line, serve
-from tests.services.disks import LIFE, TERM, applied, damage_log, entries_of, write_disk
+from tests.services.disks import GROUP_ID, TERM, applied, damage_log, entries_of, write_disk
 from tests.services.sample_states import restored
 from tests.services.tools.commands import content_of, run, told
 
@@ -78,9 +78,9 @@ def test_recovery_creates_a_new_group_identity_with_one_voter(group, tmp_path):
     members = recovered.snapshot.configuration
     assert (members.voters, members.learners, members.incarnations) == (("node1",), (), ())
     assert members.addresses == (("node1", "127.0.0.1:8001"),)
-    assert is_restored(members.life) and members.life != LIFE
+    assert is_restored(members.group_id) and members.group_id != GROUP_ID
     with reading(aside) as contents:
-        leap = CounterJump.since(load_disk(contents, group).written_us, members.life)
+        leap = CounterJump.since(load_disk(contents, group).written_us, members.group_id)
     expected = applied(group, entries_of(group))
     expected.inner.skip_numbers(leap.skipped, leap.floor)
     assert list(machine.snapshot()) == list(expected.snapshot())
@@ -94,7 +94,7 @@ def test_the_output_describes_the_data_the_risk_and_the_next_steps(data):
     assert result.exit_code == 0, result.output
     text = told(result)
     assert f"lock: {data / 'lock'}, the disk of node1: up to index {index} of term {TERM}, last written 20" in text
-    assert f"voters node1, node2, node3; group identity {LIFE}, begun " in text
+    assert f"voters node1, node2, node3; group identity {GROUP_ID}, begun " in text
     assert "Writes that only the other disks contain will be lost, even if they were acknowledged" in text
     assert f"The old data is in {data / 'lock.recovered-'}" in text
     assert "Next: start node1 alone and wait until it is ready." in text

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.raft import group_identity
+from mufakat_server.raft.admission import group_identity
 from mufakat_server.raft.core.types import Configuration, HardState
 from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, open_storage
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
@@ -53,8 +53,8 @@ def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path):
     storage.close()
 
     assert (recovered.snapshot, recovered.entries, recovered.hard_state) == (meta, [], HardState(PLACE.term))
-    assert (meta.index, meta.configuration) == (group.index, Configuration(VOTERS, life=group.life))
-    assert group_identity.is_restored(group.life)
+    assert (meta.index, meta.configuration) == (group.index, Configuration(VOTERS, group_id=group.group_id))
+    assert group_identity.is_restored(group.group_id)
     assert [*recovered.chunks()] == [*group.machine.snapshot()]
 
 
@@ -108,13 +108,13 @@ def test_a_backup_with_invalid_content_is_rejected(group, tmp_path):
 
 def at(monkeypatch: pytest.MonkeyPatch, us: int) -> None:
     """Sets the wall clock of the restore code, in microseconds."""
-    monkeypatch.setattr(restore, "restored_life", partial(group_identity.restored_life, wall_us=lambda: us))
+    monkeypatch.setattr(restore, "restored_group_id", partial(group_identity.restored_group_id, wall_us=lambda: us))
     monkeypatch.setattr(restore, "wall_us", lambda: us)
 
 
 def leap(taken_us: int, now_us: int) -> CounterJump:
     """Returns the jump in numbers for a backup that was taken at `taken_us` and is restored at `now_us`."""
-    return CounterJump.since(taken_us, group_identity.restored_life(1, wall_us=lambda: now_us))
+    return CounterJump.since(taken_us, group_identity.restored_group_id(1, wall_us=lambda: now_us))
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -178,9 +178,9 @@ def test_a_clearly_wrong_clock_is_rejected(monkeypatch, tmp_path):
 
 def test_a_malformed_group_identity_or_one_from_another_source_is_rejected(tmp_path):
     """Two backups with one group identity would give two different states at the same index."""
-    for wrong in ("r0", group_identity.given_life(), load_backup(backup_in(tmp_path, "lock")).life):
+    for wrong in ("r0", group_identity.given_group_id(), load_backup(backup_in(tmp_path, "lock")).group_id):
         with pytest.raises(RestoreRefused):
-            load_backup(backup_in(tmp_path, "queue"), life=wrong)
+            load_backup(backup_in(tmp_path, "queue"), group_id=wrong)
 
 
 def test_a_group_identity_can_be_reused_for_one_day_only(monkeypatch, tmp_path):
@@ -189,12 +189,12 @@ def test_a_group_identity_can_be_reused_for_one_day_only(monkeypatch, tmp_path):
     at(monkeypatch, NOON_US)
     first = load_backup(path)
     at(monkeypatch, NOON_US + 86_400 * SECOND_US)
-    second = load_backup(path, life=first.life)
+    second = load_backup(path, group_id=first.group_id)
     assert (second.index, [*second.machine.snapshot()]) == (first.index, [*first.machine.snapshot()])
 
     at(monkeypatch, NOON_US + 86_401 * SECOND_US)
     with pytest.raises(RestoreRefused, match="start it with an empty data directory"):
-        load_backup(path, life=first.life)
+        load_backup(path, group_id=first.group_id)
 
 
 def test_restore_writes_all_directories_or_no_directory(tmp_path, monkeypatch):

@@ -17,7 +17,7 @@ from mufakat_server.services.tools.launcher.journals import JOURNAL_NAME, check_
 from mufakat_server.services.tools.launcher.recovery import restoring
 from mufakat_server.services.tools.launcher.recovery.restoring import abandon_restore, restore_cluster
 from mufakat_server.services.tools.offline import restore
-from mufakat_server.services.tools.offline.restore import is_empty, life_of
+from mufakat_server.services.tools.offline.restore import group_id_of, is_empty
 from tests.services.backups import archive_of, backup_in
 from tests.services.tools.commands import run, told
 
@@ -73,13 +73,13 @@ def test_the_journal_of_release_0_3_0_is_resumed_with_the_other_groups(tmp_path)
     queue = json.loads((home / JOURNAL_NAME).read_text())["groups"]["queue"]
     old = {"group": "queue", "topology": "combined", "file": str(archive), **queue}
     (home / JOURNAL_NAME).write_text(json.dumps(old))
-    lives = [life_of(folders(home, group)[0]) for group in ("lock", "queue")]
+    group_ids = [group_id_of(folders(home, group)[0]) for group in ("lock", "queue")]
     assert f"`mufakat restore {archive} --topology combined`" in unfinished_restore(home)
 
     restore_into(home, archive)
 
-    found = [{*map(life_of, folders(home, group))} for group in ("lock", "queue", "cache")]
-    assert found[:2] == [{each} for each in lives] and len(found[2] - {""}) == 1
+    found = [{*map(group_id_of, folders(home, group))} for group in ("lock", "queue", "cache")]
+    assert found[:2] == [{each} for each in group_ids] and len(found[2] - {""}) == 1
     assert unfinished_restore(home) is None
 
 
@@ -161,12 +161,12 @@ def test_a_symlinked_folder_is_written_and_emptied_at_its_target(tmp_path):
     first.symlink_to(elsewhere)
 
     interrupt(home, after=2)
-    assert life_of(elsewhere) == life_of(first) != ""
+    assert group_id_of(elsewhere) == group_id_of(first) != ""
     abandon_restore(Home(home))
     assert published(home) == [] and is_empty(elsewhere)
     restore_into(home)
 
-    assert first.is_symlink() and life_of(elsewhere) == life_of(folders(home)[2]) != ""
+    assert first.is_symlink() and group_id_of(elsewhere) == group_id_of(folders(home)[2]) != ""
     assert sorted(path.name for path in tmp_path.iterdir()) == ["home", "other disk"]
 
 
@@ -186,14 +186,14 @@ def test_abandon_fails_once_a_node_has_started(tmp_path):
     storage.close()
     refused("node1 has already started with the restored data")
     restore_into(tmp_path)
-    assert len(set(map(life_of, folders(tmp_path)))) == 1
+    assert len(set(map(group_id_of, folders(tmp_path)))) == 1
 
 
 @pytest.mark.long
 def test_a_restore_interrupted_over_a_day_ago_must_start_over(tmp_path, monkeypatch):
     """Its numbers may have been issued since then. However, it can still be finished if a node has started on it."""
     interrupt(tmp_path, after=1)
-    later_us = wall_us() + restore.LIFE_AGE_US_MAX + 60_000_000
+    later_us = wall_us() + restore.GROUP_ID_AGE_US_MAX + 60_000_000
     monkeypatch.setattr(restoring, "wall_us", lambda: later_us)
     monkeypatch.setattr(restore, "wall_us", lambda: later_us)
 
@@ -204,7 +204,7 @@ def test_a_restore_interrupted_over_a_day_ago_must_start_over(tmp_path, monkeypa
     storage.close()
     restore_into(tmp_path)
 
-    assert len(set(map(life_of, folders(tmp_path)))) == 1
+    assert len(set(map(group_id_of, folders(tmp_path)))) == 1
 
 
 def test_a_named_pipe_is_rejected_without_blocking(tmp_path, monkeypatch):
@@ -224,13 +224,13 @@ def test_data_from_another_restore_is_neither_overwritten_nor_removed(tmp_path):
     interrupt(tmp_path / "one", after=1)
     restore_into(tmp_path / "two")
     shutil.copytree(folders(tmp_path / "two")[2], folders(tmp_path / "one")[2], dirs_exist_ok=True)
-    other = life_of(folders(tmp_path / "one")[2])
+    other = group_id_of(folders(tmp_path / "one")[2])
 
     with pytest.raises(Conflict, match=r"there is data in \S+/node3/data/lock\."):
         restore_into(tmp_path / "one")
     abandon_restore(Home(tmp_path / "one"))
 
-    assert [life_of(folder) for folder in folders(tmp_path / "one")] == ["", "", other]
+    assert [group_id_of(folder) for folder in folders(tmp_path / "one")] == ["", "", other]
 
 
 def test_an_unreadable_journal_gives_a_short_error(tmp_path, monkeypatch):

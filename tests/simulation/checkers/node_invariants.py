@@ -6,8 +6,8 @@ import errno
 from typing import TYPE_CHECKING
 
 from mufakat_server.raft.core.types import Role
-from mufakat_server.raft.message_limits import COMMAND_BYTES_MAX
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.messaging.limits import COMMAND_BYTES_MAX
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.simulation.loop import Process, State
 from tests.simulation.invariants.durable import Durable, records_of
 from tests.simulation.invariants.group import Group

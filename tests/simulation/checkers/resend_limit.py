@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from mufakat_server.raft.core.messages import AppendEntries
-from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.messaging.peer_messages import PeerMessage
 from mufakat_server.raft.transport.client import PeerLink
 
 if TYPE_CHECKING:

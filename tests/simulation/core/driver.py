@@ -1,4 +1,4 @@
-"""Connects the product's `Driver` with a simulated node, as `raft.node.RaftNode` connects it with asyncio."""
+"""Connects the product's `Driver` with a simulated node, as `raft.node.node.RaftNode` connects it with asyncio."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from mufakat_server.raft.core import snapshotting
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.driver import Driver
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
+from mufakat_server.raft.node.driver import Driver
 from tests.simulation.core.disk import BARRIER, Write
 from tests.simulation.core.machine import NothingCached, SimMachine
 

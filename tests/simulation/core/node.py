@@ -11,11 +11,11 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from mufakat_server.raft.alarm import LATE_MS, WAKE_MS
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import Configuration, Index
-from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.messaging.peer_messages import PeerMessage
+from mufakat_server.raft.runtime.alarm import LATE_MS, WAKE_MS
 from mufakat_server.services.simulation.clock import ComputerClock
 from tests.simulation.core.disk import DamagedDisk, SimDisk, Write
 from tests.simulation.core.driver import SimDriver

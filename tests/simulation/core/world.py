@@ -13,7 +13,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from mufakat_server.raft.core.types import Configuration, Index, NodeId
-from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.messaging.peer_messages import PeerMessage
 from mufakat_server.services.simulation.clock import ComputerClock
 from tests.simulation.core.checks import ClusterTimeNeverEarly, SameResults
 from tests.simulation.core.network import SimNetwork

@@ -7,7 +7,7 @@ from random import Random
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
-from mufakat_server.raft.group_identity import restored_life
+from mufakat_server.raft.admission.group_identity import restored_group_id
 from mufakat_server.raft.storage import Recovered
 from mufakat_server.raft.storage.files import REAL_FILES, Files
 from mufakat_server.raft.storage.reading import read_directory
@@ -35,8 +35,8 @@ def recover_disk(world: World, node: Node, group: str) -> str:
     files, directory = node.disk.files, group_directory(node, group)
     now_us = node.wall_beginning_us + node.clock.boottime_us(world.loop.now_us)
     random = Random(f"recovery {world.seed} {node.name} {group} {now_us}")
-    life = restored_life(random.getrandbits(32), wall_us=lambda: now_us, random=random)
-    with TemporaryDirectory() as temporary, patch.object(recovery, "restored_life", return_value=life):
+    group_id = restored_group_id(random.getrandbits(32), wall_us=lambda: now_us, random=random)
+    with TemporaryDirectory() as temporary, patch.object(recovery, "restored_group_id", return_value=group_id):
         copy = Path(temporary) / group
         _copy_directory(files, directory, REAL_FILES, copy)
         # Simulated nodes do not write this file. Without it, a log can be mistaken for the oldest format.
@@ -46,7 +46,7 @@ def recover_disk(world: World, node: Node, group: str) -> str:
         for name in files.names(directory):
             files.remove(directory / name)
         _copy_directory(REAL_FILES, copy, files, directory)
-    return life
+    return group_id
 
 
 def _copy_directory(source_files: Files, source: Path, target_files: Files, target: Path) -> None:

@@ -16,7 +16,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from mufakat_server.raft.core.types import Entry, EntryKind, Index, Term
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import WorldFailed
@@ -69,7 +69,7 @@ class LogChecks:
     def __init__(self, run: Run) -> None:
         self._run = run
         #: The identities that a log may have. More may appear only while `may_create` is True.
-        self.lives: set[str] = set()
+        self.group_ids: set[str] = set()
         self.may_create = True
         #: By node: the identity and the last committed index that its present disk must keep.
         self.kept: dict[str, tuple[str, Index]] = {}
@@ -83,28 +83,36 @@ class LogChecks:
         self._compared[replica.id] = 0
 
     def check(self, replica: RaftNode) -> None:
-        id, log, life, term = replica.id, replica.core.log, replica.core.configuration.life, replica.core.state.term
+        id, log, group_id, term = (
+            replica.id,
+            replica.core.log,
+            replica.core.configuration.group_id,
+            replica.core.state.term,
+        )
         where, fail = f"{id}, {replica.group}", self._run.fail
-        kept_life, kept_index = self.kept.get(id, (life, 0))
-        if life != kept_life or log.last_index < kept_index:
-            fail(f"committed entries lost: {where} had {kept_index} of {kept_life}, now {log.last_index} of {life}")
-        if log.last_index and life not in self.lives:
+        kept_group_id, kept_index = self.kept.get(id, (group_id, 0))
+        if group_id != kept_group_id or log.last_index < kept_index:
+            fail(
+                f"committed entries lost: {where} had {kept_index} of {kept_group_id}, "
+                f"now {log.last_index} of {group_id}"
+            )
+        if log.last_index and group_id not in self.group_ids:
             if not self.may_create:
-                fail(f"forbidden new group: {where} has the identity {life!r}")
-            self.lives.add(life)
-        if replica.leads and self._leaders.setdefault((life, term), id) != id:
-            fail(f"two leaders: {where} and {self._leaders[life, term]} in term {term}")
+                fail(f"forbidden new group: {where} has the identity {group_id!r}")
+            self.group_ids.add(group_id)
+        if replica.leads and self._leaders.setdefault((group_id, term), id) != id:
+            fail(f"two leaders: {where} and {self._leaders[group_id, term]} in term {term}")
         stored = min(log.commit_index, log.durable_index)
         # A log without a snapshot or a command may be a draft, which its node is allowed to drop.
         has_data = id in self.kept or 0 < log.snapshot.index <= stored
         for index in range(max(self._compared.get(id, 0), log.compacted_index) + 1, stored + 1):
             entry = log.entry(index)
             has_data |= entry.kind is EntryKind.COMMAND
-            if self._committed.setdefault((life, index), entry) != entry:
-                fail(f"different committed entries: {where} has {entry}, not {self._committed[life, index]}")
+            if self._committed.setdefault((group_id, index), entry) != entry:
+                fail(f"different committed entries: {where} has {entry}, not {self._committed[group_id, index]}")
         self._compared[id] = stored
         if has_data:
-            self.kept[id] = life, max(kept_index, stored)
+            self.kept[id] = group_id, max(kept_index, stored)
 
 
 class Administrator(Client):
@@ -242,9 +250,9 @@ class LostMajority:
             node.kill()
         best = max(self._survivors, key=self._log_ends)
         for group, checks in self._checks.items():
-            life = recover_disk(self._world, best, group)
-            checks.lives.add(life)
-            checks.kept[best.name] = life, stored_log(best, group).last_index
+            group_id = recover_disk(self._world, best, group)
+            checks.group_ids.add(group_id)
+            checks.kept[best.name] = group_id, stored_log(best, group).last_index
         self._note("recovered")
         best.start()
         self._ask(best, self._client.check_marker("survivor", exists=True))

@@ -33,7 +33,7 @@ EXCUSE_SLOW_STOP = frozenset({
 })  # fmt: skip
 #: Longest allowed shutdown. It covers the final proposals, a leadership transfer, and incomplete request bodies.
 STOP_US_MAX = 5_500_000
-#: A stopping node cancels the requests of its waiting clients, and gives up after `raft.node.DRAIN_SECONDS_MAX`.
+#: A stopping node cancels the requests of its waiting clients, and gives up after `raft.node.node.DRAIN_SECONDS_MAX`.
 #: This value is slightly lower, to allow for clock drift.
 PARTING_US = 900_000
 #: In a plan with reduced sizes, a fault waits this long for a moment of a large commit, and checks at this interval.

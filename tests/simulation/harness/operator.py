@@ -17,7 +17,7 @@ from tests.simulation.clients.client import Client, NotDone, Unknown
 if TYPE_CHECKING:
     from tests.simulation.harness.run import Run
 
-#: Longest time that a node may take for a membership change (`raft.membership`).
+#: Longest time that a node may take for a membership change (`raft.group.membership`).
 CHANGE_S = 8.0
 #: Pause between retries and between polls.
 AGAIN_S = 0.1

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from mufakat_server.raft.core import snapshotting
-from mufakat_server.raft.disk import DiskClosed
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.payload_refs import Listed, Payload, PayloadRef, listed_in_all
 from mufakat_server.raft.payloads import keeper
 from mufakat_server.raft.payloads.copying import PayloadCopy
 from mufakat_server.raft.payloads.verifying import PayloadVerifier
 from mufakat_server.raft.snapshots.transfer import SnapshotReceiving
 from mufakat_server.raft.storage import payloads as storage
+from mufakat_server.raft.storage.disk_queue import DiskClosed
 from mufakat_server.raft.storage.payload_file import PAYLOADS_SUFFIX, PayloadFile
 from mufakat_server.raft.storage.payloads import Payloads
 from mufakat_server.services.queue.local import consuming

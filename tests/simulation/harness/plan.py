@@ -5,7 +5,7 @@ from random import Random
 from types import SimpleNamespace
 
 from mufakat_server.common.settings.loading import load_settings
-from mufakat_server.raft.driver import TURN_WORK_MAX
+from mufakat_server.raft.node.driver import TURN_WORK_MAX
 from mufakat_server.raft.requests.flow_control import CONTENDED_QUOTA, QUOTA
 from mufakat_server.services.cache.local.sharing import WINDOW_MS
 from mufakat_server.services.protocols.redis.staging.changes import SLICE_STEPS
@@ -152,7 +152,7 @@ PAYLOAD_LIMITS: dict[str, tuple[float, ...]] = {
     "raft.payloads.reading.RESTORE_PAUSE_SECONDS": (0.5,),
     "raft.payloads.verifying.FIRST_PAUSE_MS": (0, 3_000),
     "raft.payloads.verifying.PASS_PAUSE_MS": (500, 3_000),
-    "raft.peer_messages.FETCH_BYTES_MAX": (100, 1_000),
+    "raft.messaging.peer_messages.FETCH_BYTES_MAX": (100, 1_000),
     "raft.snapshots.transfer.POLL_SECONDS": (0.005, 0.1),
 }
 GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVICES)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.pulse import PULSE_MS
+from mufakat_server.raft.runtime.pulse import PULSE_MS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine

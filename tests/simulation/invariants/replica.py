@@ -16,7 +16,7 @@ from mufakat_server.raft.core.errors import FollowerBehind
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, Entry, Index, NodeId, Role
-from mufakat_server.raft.driver import Driver
+from mufakat_server.raft.node.driver import Driver
 from tests.simulation.invariants.durable import Durable
 
 if TYPE_CHECKING:

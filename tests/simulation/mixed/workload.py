@@ -10,7 +10,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar
 from unittest.mock import patch
 
-from mufakat_server.raft.versions import Versions
+from mufakat_server.raft.group.versions import Versions
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.replicated import store
 from mufakat_server.services.cache.replicated.eviction_policies import POLICIES

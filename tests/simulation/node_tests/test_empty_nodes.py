@@ -5,7 +5,7 @@ from copy import deepcopy
 import pytest
 
 from mufakat_server.raft.core import founding
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.simulation.fixtures.http_requests import acquire, ask
 
@@ -304,7 +304,7 @@ def test_founders_agree_on_one_identity_if_the_first_leader_crashes(is_stored):
         world.heal()
         wait_bound(world)
 
-        assert len({replica(world, name).life for name in world.nodes}) == 1
+        assert len({replica(world, name).group_id for name in world.nodes}) == 1
         assert not acquire(world, first.name, client_id="another")["ok"]
 
 

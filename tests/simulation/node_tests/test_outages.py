@@ -5,7 +5,7 @@ import asyncio
 import aiohttp
 import pytest
 
-from mufakat_server.raft.queries import Queries
+from mufakat_server.raft.messaging.queries import Queries
 from mufakat_server.services.cache.local import outages
 from tests.simulation.fixtures.redis_world import connect
 from tests.simulation.fixtures.redis_world import world as world
@@ -155,7 +155,7 @@ def test_unconfirmed_outage_is_not_counted_at_the_next_restart(world):
 
 
 def test_cache_serves_if_no_peer_reports_its_clocks(world, monkeypatch):
-    monkeypatch.setattr("mufakat_server.raft.queries.Queries.probe", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("mufakat_server.raft.messaging.queries.Queries.probe", lambda *_: asyncio.sleep(0))
     ask(world, ("SET", "k", 1, "EX", 30))
 
     outage(world, 60)

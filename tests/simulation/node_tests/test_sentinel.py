@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.common.wire import unpacker
 from mufakat_server.raft.core.timeouts import WINDOW_MS
-from mufakat_server.raft.queries import BEACONS_SINCE
+from mufakat_server.raft.messaging.queries import BEACONS_SINCE
 from mufakat_server.services.protocols.redis.failover.sentinel import AGREED_NAME, NO_REPLICAS_NAME
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import Refused, said

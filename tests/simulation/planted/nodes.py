@@ -22,7 +22,7 @@ BUGS = (
     ),
     Bug(
         "failed_sync_is_taken_for_done",
-        "raft.disk:DiskQueue._write_batch",
+        "raft.storage.disk_queue:DiskQueue._write_batch",
         "            except DiskFull:\n",
         _SYNC_THAT_FAILS,
         group="lock",
@@ -70,7 +70,7 @@ BUGS = (
     ),
     Bug(
         "disk_that_is_full_is_fatal",
-        "raft.disk:DiskQueue._write_batch",
+        "raft.storage.disk_queue:DiskQueue._write_batch",
         "except DiskFull:",
         "except ZeroDivisionError:",
         group="lock",
@@ -78,7 +78,7 @@ BUGS = (
     ),
     Bug(
         "stop_waits_for_what_cannot_be_said",
-        "raft.node:RaftNode._drain",
+        "raft.node.node:RaftNode._drain",
         "asyncio.timeout(DRAIN_SECONDS_MAX)",
         "asyncio.timeout(None)",
         group="lock",
@@ -86,7 +86,7 @@ BUGS = (
     ),
     Bug(
         "turn_applies_all_that_there_is",
-        "raft.applier:Applier.apply",
+        "raft.runtime.applier:Applier.apply",
         " and self.turn_work < work_max",
         "",
         group="lock",
@@ -94,7 +94,7 @@ BUGS = (
     ),
     Bug(
         "reads_are_answered_at_once",
-        "raft.node:RaftNode.read_index",
+        "raft.node.node:RaftNode.read_index",
         "await future",
         "future.cancel() and self.applier.applied_index",
         group="cache",
@@ -102,7 +102,7 @@ BUGS = (
     ),
     Bug(
         "request_is_never_given_up",
-        "raft.node:RaftNode.propose",
+        "raft.node.node:RaftNode.propose",
         "now_ms + config.request_timeout_ms",
         "now_ms + 3_600_000",
         group="lock",
@@ -118,7 +118,7 @@ BUGS = (
     ),
     Bug(
         "full_disk_is_never_forgotten",
-        "raft.node:RaftNode.disk_full",
+        "raft.node.node:RaftNode.disk_full",
         "self.is_disk_full = full",
         "self.is_disk_full = self.is_disk_full or full",
         group="lock",

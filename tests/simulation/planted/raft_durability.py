@@ -19,7 +19,7 @@ BUGS = (
     ),
     Bug(
         "driver_sends_before_the_disk_answered",
-        "raft.driver:Driver._carry_out",
+        "raft.node.driver:Driver._carry_out",
         "in ready.messages:",
         "in ready.messages + ready.messages_after_persist:",
         known=(3, 53),

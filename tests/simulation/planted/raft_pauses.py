@@ -55,7 +55,7 @@ BUGS = (
     ),
     Bug(
         "node_does_not_report_its_pause",
-        "raft.node:RaftNode._run",
+        "raft.node.node:RaftNode._run",
         "self.core.paused(pause_ms, now_ms)",
         "pass",
         group="lock",

@@ -66,7 +66,7 @@ BUGS = (
     ),
     Bug(
         "apply_reads_the_local_clock",
-        "raft.applier:Applier.apply",
+        "raft.runtime.applier:Applier.apply",
         "ApplyContext(index, entry.time_ms)",
         "ApplyContext(index, round(stopwatch_s() * 1000))",
         known=(77,),

@@ -69,7 +69,7 @@ BUGS = (
     ),
     Bug(
         "stop_leaves_withdrawals_unsaid",
-        "raft.node:RaftNode.stop",
+        "raft.node.node:RaftNode.stop",
         "            await self._drain()\n",
         "",
         group="lock",

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from mufakat_server.common.system.disk_space import DiskSpace
-from mufakat_server.raft.disk_limits import DiskUsage
+from mufakat_server.raft.storage.disk_limits import DiskUsage
 
 #: The margin without the next snapshots: 192 MiB of log, 16 MiB for a compaction, and 48 MiB for the writes that
 #: arrive until all nodes know of the short disk. The existing log counts towards its part.

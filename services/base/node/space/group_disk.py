@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from mufakat_server.raft.core.errors import ProposalRefused
-from mufakat_server.raft.disk_limits import DiskLimits, DiskUsage
+from mufakat_server.raft.storage.disk_limits import DiskLimits, DiskUsage
 from mufakat_server.services.base.replicated.replica import Replica
 
 from .disk import DiskPlan, GroupFiles

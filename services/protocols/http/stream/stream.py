@@ -32,8 +32,8 @@ from mufakat_server.common.settings.tokens import Token
 from mufakat_server.common.shielding import shield
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
+from mufakat_server.common.yielding import in_batches
 from mufakat_server.raft.requests.flow_control import ClientActivity, ClientQuota
-from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.base.api.call import CREDIT_MAX
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import GET, AtOnce, Kind, Operation, Text

@@ -8,7 +8,8 @@ import asyncio
 import select
 from math import inf
 
-#: The process calls `tick` at each pulse (`raft.pulse`). A longer time than this between two ticks is a pause.
+#: The process calls `tick` at each pulse (`raft.runtime.pulse`). A longer time than this between two ticks is a
+#: pause.
 PAUSE_SECONDS = 1.0
 #: For this long after a pause, look for closed connections. Some may still be waiting in the listen backlog.
 CHECKED_SECONDS = 2.0

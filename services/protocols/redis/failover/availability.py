@@ -3,8 +3,8 @@
 The order is used to choose the master for Redis Sentinel clients. The first node stays first until it fails, because
 a client may send its unanswered commands a second time when its master changes.
 
-At each pulse (`raft.pulse`), a node sends its peers a beacon with the time at which it became available. This is
-cluster time, so all nodes find the same order. A node that returns after a failure, or is sick, comes last:
+At each pulse (`raft.runtime.pulse`), a node sends its peers a beacon with the time at which it became available. This
+is cluster time, so all nodes find the same order. A node that returns after a failure, or is sick, comes last:
 
     node1 since 5000, node2 since 5200, node3 since 5300   ->   node1, node2, node3
     node1 restarts, and is available since 9000            ->   node2, node3, node1
@@ -26,7 +26,7 @@ from mufakat_server.common.settings.parsers import Address
 from mufakat_server.common.wire import WireError, pack, pack_known, unpacker
 from mufakat_server.raft.core.quorum import is_quorum
 from mufakat_server.raft.hooks import LEADERLESS_SECONDS, PEER_LOST_TOPIC
-from mufakat_server.raft.pulse import PULSE_MS
+from mufakat_server.raft.runtime.pulse import PULSE_MS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
 

@@ -1,7 +1,7 @@
 """Removes due hash fields that no command touches, while this node leads.
 
-The check runs at each pulse (`raft.pulse`), so it needs no timer and follows a wall clock that jumps. Every replica
-has the index of the deadlines, so a new leader simply continues.
+The check runs at each pulse (`raft.runtime.pulse`), so it needs no timer and follows a wall clock that jumps. Every
+replica has the index of the deadlines, so a new leader simply continues.
 """
 
 from itertools import islice

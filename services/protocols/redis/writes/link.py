@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from mufakat_server.common.wire import pack_known, unpacker
 
-#: The names of the beacons (`raft.queries`) that carry a `Frame` and a `Receipt`.
+#: The names of the beacons (`raft.messaging.queries`) that carry a `Frame` and a `Receipt`.
 FRAME, RECEIPT = b"redis.frame", b"redis.receipt"
 FRAME_BYTES = 256 << 10
 #: Maximum bytes without a receipt. Raft's own messages wait behind them.

@@ -20,7 +20,7 @@ from .batch import Job
 from .messages import STALLS_MAX
 from .pending import Pending
 
-#: The names of the beacons (`raft.queries`) with an origin's question and a former leader's report.
+#: The names of the beacons (`raft.messaging.queries`) with an origin's question and a former leader's report.
 QUESTION, REPORT = b"redis.stalls?", b"redis.stalls"
 #: A node remembers the stalls of this many requests.
 KEPT_MAX = 1_000

@@ -17,7 +17,7 @@ from mufakat_server.common.settings.config import AUDIT_SUFFIX, PEER_PORT_OFFSET
 from mufakat_server.common.settings.variable_names import COMPOSE_NAMES, SINGLE_HOST_VARIABLE, VARIABLE_PREFIX
 from mufakat_server.common.system.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse, StorageError
-from mufakat_server.raft.storage.incarnation import LIFE_NAME
+from mufakat_server.raft.storage.incarnation import GROUP_ID_NAME
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.compat import pid_files
 from mufakat_server.services.server.last_run import SIGNAL_CODE_BASE, Run, save_run
@@ -123,7 +123,7 @@ class LocalBackend(Backend):
         if not any(directory.glob("*.wal")):
             return False
         try:
-            return (directory / LIFE_NAME).exists() or read_directory(directory).last_index >= index
+            return (directory / GROUP_ID_NAME).exists() or read_directory(directory).last_index >= index
         except (StorageError, OSError):
             # A running node may be writing the log. It tells its peers itself whether it has data.
             return not self.process_of(node).is_running

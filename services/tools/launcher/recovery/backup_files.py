@@ -133,11 +133,15 @@ def _sync_name(file: Path) -> None:
 def describe_backup(backup: Backup) -> str:
     """Returns a one-line description of a backup."""
     head, taken = backup.head, time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.head.taken_ms / 1000))
-    life = f", with the group identity {backup.meta.configuration.life}" if backup.meta.configuration.life else ""
+    group_id = (
+        f", with the group identity {backup.meta.configuration.group_id}"
+        if backup.meta.configuration.group_id
+        else ""
+    )
     of_cluster = f" of the cluster {head.cluster}" if head.cluster else ""
     return (
         f"{backup.path}: group {head.group} at index {backup.meta.index}, {backup.size} bytes, taken {taken} "
-        f"at {head.node}{of_cluster} by version {head.version}{life}"
+        f"at {head.node}{of_cluster} by version {head.version}{group_id}"
     )
 
 

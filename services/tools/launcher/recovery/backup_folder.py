@@ -11,9 +11,14 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from mufakat_server.raft.group_identity import UNKNOWN_LIFE, is_restored, is_restored_from, may_be_the_same
+from mufakat_server.raft.admission.group_identity import (
+    UNKNOWN_GROUP_ID,
+    is_restored,
+    is_restored_from,
+    may_be_the_same,
+)
 from mufakat_server.raft.storage import StorageError
-from mufakat_server.raft.storage.backup import Backup, backup_life
+from mufakat_server.raft.storage.backup import Backup, backup_group_id
 
 from ..errors import ClusterError, Conflict, UsageError
 from ..printing import echo, warn
@@ -66,7 +71,9 @@ def check_newest(newest: Path, restoring: Collection[str] = ()) -> None:
             raise Conflict(f"Nothing was restored: {unread[-1]} is newer than {newest}. Specify one of these files.")
         warn(f"compressed or unreadable backups were not compared with {newest.name}. The last one is {unread[-1]}.")
     protected = _protected(newest)
-    started_empty = [group for group, life in _lives(newest).items() if group in restoring and not is_restored(life)]
+    started_empty = [
+        group for group, group_id in _group_ids(newest).items() if group in restoring and not is_restored(group_id)
+    ]
     if lost := [each for each in protected if each.group in started_empty]:
         raise Conflict(
             f"Nothing was restored: the newest backup, {newest}, has a new group that started empty. "
@@ -105,10 +112,14 @@ def delete_older(newest: Path, keep: int, earlier: Collection[Path]) -> None:
 
 
 def _protected(newest: Path) -> list[_LastBackup]:
-    older = {archive: _lives(archive) for archive in reversed(_others(newest))}
+    older = {archive: _group_ids(archive) for archive in reversed(_others(newest))}
     # After a total loss, all groups need the same archive.
     verify = cache(verify_all)
-    return [each for group, life in _lives(newest).items() for each in _last_backups(group, life, older, verify)]
+    return [
+        each
+        for group, group_id in _group_ids(newest).items()
+        for each in _last_backups(group, group_id, older, verify)
+    ]
 
 
 def _last_backups(
@@ -117,23 +128,25 @@ def _last_backups(
     """Returns the last intact backup of each earlier identity. A damaged one counts if there is no other, because
     some of its groups may be intact."""
     later, intact, damaged = {current}, [], dict[str, _LastBackup]()
-    for archive, lives in older.items():
-        if group not in lives or _continues(life := lives[group], later):
+    for archive, group_ids in older.items():
+        if group not in group_ids or _continues(group_id := group_ids[group], later):
             continue
         try:
             backup = next(each for each in verify(archive) if each.head.group == group)
         except StorageError:
-            damaged.setdefault(life, _LastBackup(archive, group, 0))
+            damaged.setdefault(group_id, _LastBackup(archive, group, 0))
             continue
         if not any(is_restored_from(each, backup.checksum) for each in later):
             intact.append(_LastBackup(archive, group, backup.size))
-        later.add(life)
-    return _within_limit(intact) + [each for life, each in damaged.items() if life not in later]
+        later.add(group_id)
+    return _within_limit(intact) + [each for group_id, each in damaged.items() if group_id not in later]
 
 
-def _continues(life: str, later: set[str]) -> bool:
+def _continues(group_id: str, later: set[str]) -> bool:
     """A group of an older release may get its identity late, but no group loses its identity."""
-    return life in later or (life == UNKNOWN_LIFE and any(may_be_the_same(life, each) for each in later))
+    return group_id in later or (
+        group_id == UNKNOWN_GROUP_ID and any(may_be_the_same(group_id, each) for each in later)
+    )
 
 
 def _within_limit(newest_first: list[_LastBackup]) -> list[_LastBackup]:
@@ -150,20 +163,20 @@ def _describe(protected: list[_LastBackup]) -> Iterator[str]:
 
 def _outdated_incomplete(newest: Path) -> Iterator[Path]:
     for each in sorted(newest.parent.glob(f"{_UNDATED_NAME}{_WITHOUT}*")):
-        if (lives := _lives(each)) and lives.items() <= _lives(newest).items():
+        if (group_ids := _group_ids(each)) and group_ids.items() <= _group_ids(newest).items():
             yield each
 
 
-def _lives(archive: Path) -> dict[str, str]:
+def _group_ids(archive: Path) -> dict[str, str]:
     """Returns the identity of each group. The result is empty if the archive cannot be read."""
     try:
-        return dict(backup_life(archive, span) for span in member_spans(archive).values())
+        return dict(backup_group_id(archive, span) for span in member_spans(archive).values())
     except (StorageError, PermissionError, FileNotFoundError):
         return {}
 
 
 def _unreadable(archives: list[Path]) -> list[Path]:
-    return [each for each in archives if not _lives(each)]
+    return [each for each in archives if not _group_ids(each)]
 
 
 def _compressed(folder: Path) -> list[Path]:

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mufakat_server.common.settings.parsers import GROUPS
+from mufakat_server.raft.admission.group_identity import described_group_id
 from mufakat_server.raft.core.types import Configuration
-from mufakat_server.raft.group_identity import described_life
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.raft.storage.checking import describe_damage
 from mufakat_server.raft.storage.files import RealFiles
@@ -133,7 +133,7 @@ def _print_summary(found: GroupDisk) -> bool:
     echo(
         f"{disk.group}: {disk.directory}, the disk of {found.node}: up to index {meta.index} of term {meta.term}, "
         f"last written {written}; voters {', '.join(meta.configuration.voters) or 'not known'}{learners}; group "
-        f"identity {described_life(meta.configuration.life)}."
+        f"identity {described_group_id(meta.configuration.group_id)}."
     )
     if meta.configuration.members == (found.node,):
         echo(f"{disk.group}: {found.node} is already its only member. No recovery is needed.")
@@ -158,7 +158,10 @@ def _apply(found: list[GroupDisk]) -> None:
             f"The recovery of {where} failed: {reason(error)}. Repeat the command to resume it."
         ) from error
     for recovery, aside in zip(recoveries, asides, strict=True):
-        echo(f"{recovery.disk.group}: recovered with the group identity {recovery.life}. The old data is in {aside}.")
+        echo(
+            f"{recovery.disk.group}: recovered with the group identity {recovery.group_id}. "
+            f"The old data is in {aside}."
+        )
 
 
 def _print_next_steps(found: list[GroupDisk]) -> None:

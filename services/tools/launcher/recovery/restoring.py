@@ -1,6 +1,6 @@
 """Implements `mufakat restore`, which loads a backup into a stopped local cluster or a single stopped node.
 
-A restore gives the Raft group a new identity (`life` in the code), which contains the time at which the restore
+A restore gives the Raft group a new identity, which contains the time at which the restore
 began. `..journals` records an unfinished restore. This module is slow to import, because it loads the services.
 """
 
@@ -11,21 +11,21 @@ from pathlib import Path
 
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.settings.parsers import parse_cluster
-from mufakat_server.raft.group_identity import made_us, restored_life
+from mufakat_server.raft.admission.group_identity import made_us, restored_group_id
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.raft.storage.backup import Backup
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.raft.storage.reading import LOCK_NAME
 from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, publish, real
 from mufakat_server.services.tools.offline.restore import (
-    LIFE_AGE_US_MAX,
+    GROUP_ID_AGE_US_MAX,
     RestorableGroup,
+    group_id_of,
     is_empty,
-    life_of,
     load_backup,
     machine_of,
     temporary_of,
-    unused_life,
+    unused_group_id,
     was_started,
     write_group,
 )
@@ -110,28 +110,28 @@ def _plan(
         _check_resumable(name, begun.life, published)
         return begun
     with reading_under(home.root):
-        life = unused_life(backup, filled, list(folders)) if {*filled} == {*folders.values()} else ""
-    unused = f"The group {name} has this backup already, with the group identity {life}." if life else ""
+        group_id = unused_group_id(backup, filled, list(folders)) if {*filled} == {*folders.values()} else ""
+    unused = f"The group {name} has this backup already, with the group identity {group_id}." if group_id else ""
     if unused and may_skip:
         echo(unused)
         return None
     _check_empty(filled, unused)
     relative = {id: str(folder.relative_to(home.root)) for id, folder in folders.items()}
-    return RestoringGroup(backup.checksum, restored_life(backup.checksum), relative)
+    return RestoringGroup(backup.checksum, restored_group_id(backup.checksum), relative)
 
 
 def _published(home: Home, plan: RestoringGroup) -> dict[str, Path]:
     """Returns the folders that this restore has completed, by node id."""
     folders = {id: home.root / path for id, path in plan.folders.items()}
-    return {id: folder for id, folder in folders.items() if life_of(folder) == plan.life}
+    return {id: folder for id, folder in folders.items() if group_id_of(folder) == plan.life}
 
 
-def _check_resumable(name: str, life: str, published: Collection[Path]) -> None:
+def _check_resumable(name: str, group_id: str, published: Collection[Path]) -> None:
     """An old restore derives the next fencing token and message id from the time when it began. If another restore
     has run since then, clients may already have received these tokens and ids."""
     with reading_under(next(iter(published))):
         has_run = any(map(was_started, published))
-    if not has_run and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
+    if not has_run and wall_us() - made_us(group_id) > GROUP_ID_AGE_US_MAX:
         raise Conflict(
             f"A restore of the group {name} was interrupted more than a day ago, so it cannot be resumed. "
             "Run `mufakat restore --abandon`, then restore again."
@@ -219,13 +219,13 @@ def _check_down(home: Home) -> None:
         raise Conflict(UNFINISHED_WIPE)
 
 
-def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "", name: str = "") -> None:
+def restore_node(file: Path, data_dir: Path, cluster: str, *, group_id: str = "", name: str = "") -> None:
     """Restores one group into the data directory of one stopped node.
 
-    Restore all nodes of the group, with the same file, members and `life`, before starting any of them.
+    Restore all nodes of the group, with the same file, members and `group_id`, before starting any of them.
 
     Args:
-        life: the group identity that the restore on the first node printed.
+        group_id: the group identity that the restore on the first node printed.
         name: the group, if the file has several.
     """
     with as_usage_error(ValueError, "--cluster: "):
@@ -236,10 +236,10 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "", na
             f"{file} has several groups. Choose one with `--group`, or restore all into running nodes with `--node`."
         )
     folder = data_dir / backup.head.group
-    group = _load(backup, life)
+    group = _load(backup, group_id)
     if not is_empty(folder):
         with reading_under(folder):
-            earlier = unused_life(backup, [folder], voters)
+            earlier = unused_group_id(backup, [folder], voters)
         # The command may have been killed before it printed the identity. Only the operator knows whether other nodes
         # have run with it. If they have, a second use would repeat their fencing tokens.
         advice = (
@@ -250,9 +250,9 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "", na
     _write(group, [folder], voters)
     echo(describe_backup(backup))
     echo(RESTORE_EFFECTS[backup.head.group])
-    echo(f"Restored into {folder} with the members {', '.join(voters)} and the group identity {group.life}.")
-    if not life and len(voters) > 1:
-        echo(f"Repeat this on the other nodes with `--life {group.life}` before you start any node.")
+    echo(f"Restored into {folder} with the members {', '.join(voters)} and the group identity {group.group_id}.")
+    if not group_id and len(voters) > 1:
+        echo(f"Repeat this on the other nodes with `--life {group.group_id}` before you start any node.")
 
 
 def check_backup(file: Path) -> None:
@@ -276,9 +276,9 @@ def verified(file: Path, group: str = "") -> list[Backup]:
     raise UsageError(f"{file} has {', '.join(each.head.group for each in backups)}, but not {group!r}.")
 
 
-def _load(backup: Backup, life: str = "", *, is_age_checked: bool = False) -> RestorableGroup:
+def _load(backup: Backup, group_id: str = "", *, is_age_checked: bool = False) -> RestorableGroup:
     with _using(backup.path):
-        return load_backup(backup, life=life, is_age_checked=is_age_checked)
+        return load_backup(backup, group_id=group_id, is_age_checked=is_age_checked)
 
 
 @contextlib.contextmanager

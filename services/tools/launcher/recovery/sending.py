@@ -18,8 +18,8 @@ from typing import Any
 
 from mufakat_cli.output import in_bytes
 from mufakat_cli.reports import GroupReport
+from mufakat_server.raft.admission.group_identity import is_restored_from, restored_group_id
 from mufakat_server.raft.core.quorum import quorum_size
-from mufakat_server.raft.group_identity import is_restored_from, restored_life
 from mufakat_server.raft.storage.backup import Backup
 from mufakat_server.services.tools.offline.restore import first_index
 
@@ -45,7 +45,7 @@ _LOST_MAJORITY = (
 @dataclass(frozen=True, slots=True)
 class GroupRestore:
     backup: Backup
-    life: str
+    group_id: str
     #: The initial members.
     nodes: Sequence[Reached]
     #: True if an interrupted command has sent the backup already, and some nodes run with it.
@@ -53,7 +53,7 @@ class GroupRestore:
 
     @property
     def named(self) -> dict[str, str]:
-        return {"group": self.backup.head.group, "life": self.life}
+        return {"group": self.backup.head.group, "life": self.group_id}
 
 
 def restore_running(
@@ -75,11 +75,11 @@ def restore_running(
     for backup in backups:
         group = backup.head.group
         with_data = [each for each in members[group] if group not in each.report.empty]
-        lives = {state.life or "" if (state := each.report.groups.get(group)) else "" for each in with_data}
+        group_ids = {state.life or "" if (state := each.report.groups.get(group)) else "" for each in with_data}
         if not with_data:
-            restores.append(GroupRestore(backup, restored_life(backup.checksum), members[group], False))
-        elif len(lives) == 1 and is_restored_from(life := lives.pop(), backup.checksum):
-            restores.append(GroupRestore(backup, life, members[group], True))
+            restores.append(GroupRestore(backup, restored_group_id(backup.checksum), members[group], False))
+        elif len(group_ids) == 1 and is_restored_from(group_id := group_ids.pop(), backup.checksum):
+            restores.append(GroupRestore(backup, group_id, members[group], True))
         elif is_data_allowed:
             echo(f"`{group}` is not restored, because {with_data[0].report.id} has data.")
         else:
@@ -139,9 +139,9 @@ def _stranded(backup: Backup, members: Sequence[Reached]) -> list[Reached]:
 
 def _has_only(backup: Backup, state: GroupReport | None) -> bool:
     """Returns True if a node's log is a restore of the backup, without any later entry."""
-    if state is None or not is_restored_from(life := state.life or "", backup.checksum):
+    if state is None or not is_restored_from(group_id := state.life or "", backup.checksum):
         return False
-    return state.last_index == first_index(backup, life)
+    return state.last_index == first_index(backup, group_id)
 
 
 def _undo(stranded: Sequence[tuple[str, Reached]]) -> str:
@@ -247,4 +247,4 @@ def _wait_ready(restore: GroupRestore, seconds_max: float) -> None:
             advice = _LOST_MAJORITY if restore.is_sent else "Start all nodes, and repeat the command."
             raise ClusterError(f"`{group}` is not ready: {'; '.join(problems)}. {advice}")
     how = "was restored from this backup earlier, and keeps its later changes" if restore.is_sent else "is restored"
-    echo(f"`{group}` {how}. It runs on {', '.join(clients)}, with the group identity {restore.life}.")
+    echo(f"`{group}` {how}. It runs on {', '.join(clients)}, with the group identity {restore.group_id}.")

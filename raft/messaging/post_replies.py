@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 from mufakat_server.common.system.runtime import settle
 
-from .core.messages import AppendEntriesReply, InstallSnapshotReply, Message, RequestVoteReply
-from .core.types import NodeId
+from ..core.messages import AppendEntriesReply, InstallSnapshotReply, Message, RequestVoteReply
+from ..core.types import NodeId
 from .peer_messages import PeerMessage
 
 

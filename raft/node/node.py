@@ -17,39 +17,47 @@ from typing import Any, Self
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-from .admission.trust import reported_life
-from .alarm import LATE_MS, STALL_MS, WAKE_MS, Alarm
-from .config import NodeConfig
-from .core import leases
-from .core.messages import AppendEntriesReply, InstallSnapshot, Message
-from .core.ready import Persist
-from .core.standing import Standing
-from .core.types import Configuration, Index, NodeId, Role, Term
-from .disk import DiskQueue
-from .disk_limits import DiskLimits, DiskUsage
+from ..admission.trust import reported_group_id
+from ..config import NodeConfig
+from ..core import leases
+from ..core.admission_state import AdmissionState
+from ..core.messages import AppendEntriesReply, InstallSnapshot, Message
+from ..core.ready import Persist
+from ..core.types import Configuration, Index, NodeId, Role, Term
+from ..errors import DiskStuck, NoLeader, Overloaded, RaftError, Stopping, StorageFailed, TooLarge
+from ..group.leadership import hand_over, leave_to_another, transfer
+from ..group.membership import Membership
+from ..group.versions import Versions
+from ..hooks import (
+    CLOSED_TOPIC,
+    CONFIGURATION_TOPIC,
+    ENDED_TOPIC,
+    PAUSED_TOPIC,
+    PEER_LOST_TOPIC,
+    ServiceHooks,
+    Timing,
+)
+from ..messaging.limits import COMMAND_BYTES_MAX, check_limits
+from ..messaging.peer_messages import Beacon, PeerMessage, Transport
+from ..messaging.post_replies import Posts
+from ..messaging.queries import Queries
+from ..payload_refs import Listed
+from ..reporting.election_history import ElectionRecords
+from ..reporting.state_log import StateLog
+from ..reporting.status import NodeStatus, why_no_leader
+from ..requests.appending import Appender
+from ..requests.flow_control import SMALL_BYTES_MAX, LargeCommands
+from ..requests.proposals import Proposal
+from ..requests.startup_read import StartupRead
+from ..runtime.alarm import LATE_MS, STALL_MS, WAKE_MS, Alarm
+from ..runtime.pulse import Pulse
+from ..snapshots.loading import Loading, recovered_core
+from ..snapshots.snapshotter import Snapshotter
+from ..state_machine import VERSION_0, StateMachineT
+from ..storage import Recovered, Storage
+from ..storage.disk_limits import DiskLimits, DiskUsage
+from ..storage.disk_queue import DiskQueue
 from .driver import Driver
-from .errors import DiskStuck, NoLeader, Overloaded, RaftError, Stopping, StorageFailed, TooLarge
-from .hooks import CLOSED_TOPIC, CONFIGURATION_TOPIC, ENDED_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC, ServiceHooks, Timing
-from .leadership import hand_over, leave_to_another, transfer
-from .membership import Membership
-from .message_limits import COMMAND_BYTES_MAX, check_limits
-from .payload_refs import Listed
-from .peer_messages import Beacon, PeerMessage, Transport
-from .post_replies import Posts
-from .pulse import Pulse
-from .queries import Queries
-from .reporting.election_history import ElectionRecords
-from .reporting.state_log import StateLog
-from .reporting.status import NodeStatus, why_no_leader
-from .requests.appending import Appender
-from .requests.flow_control import SMALL_BYTES_MAX, LargeCommands
-from .requests.proposals import Proposal
-from .requests.startup_read import StartupRead
-from .snapshots.loading import Loading, recovered_core
-from .snapshots.snapshotter import Snapshotter
-from .state_machine import VERSION_0, StateMachineT
-from .storage import Recovered, Storage
-from .versions import Versions
 
 #: Time limit for a stopping node to run the hooks of `on_stop` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
@@ -69,7 +77,7 @@ class RaftNode(Driver[StateMachineT]):
         attach: creates the service's local parts. The constructor calls it last, with the node.
         on_fatal: called once with an error that must end the process, such as a storage error or a bug.
         admitted: False if the disk is empty. The node then takes no part in Raft until `admit` is called.
-        standing: the ids of the data directory and the group. Without it, the group detects no wiped disk.
+        admission: the ids of the data directory and the group. Without it, the group detects no wiped disk.
     """
 
     is_current = False
@@ -90,11 +98,11 @@ class RaftNode(Driver[StateMachineT]):
         attach: Callable[[Self], ServiceHooks],
         on_fatal: Callable[[BaseException], None],
         admitted: bool = True,
-        standing: Standing | None = None,
+        admission: AdmissionState | None = None,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
         check_limits(config.core)
-        core = recovered_core(config, recovered, standing, clock_ms(), random)
+        core = recovered_core(config, recovered, admission, clock_ms(), random)
         super().__init__(core, machine, timing, clock_ms, random)
         self.config = config
         self.group = config.group
@@ -114,7 +122,8 @@ class RaftNode(Driver[StateMachineT]):
         self.loading = Loading(self, recovered)
         self._startup_read = StartupRead(self)
         self.admitted = admitted
-        #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by `raft.joining`.
+        #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by
+        #: `raft.admission.joining`.
         self.not_ready_reason = ""
         self._configuration = self.core.configuration
         self._messages: list[PeerMessage] = []
@@ -336,13 +345,13 @@ class RaftNode(Driver[StateMachineT]):
         return self.id in self.core.configuration.members
 
     @property
-    def life(self) -> str:
-        """The group identity of this node's data, as its peers see it (`raft.group_identity`)."""
-        return self.core.standing.life or reported_life(self.core)
+    def group_id(self) -> str:
+        """The group identity of this node's data, as its peers see it (`raft.admission.group_identity`)."""
+        return self.core.admission.group_id or reported_group_id(self.core)
 
     @property
     def incarnation(self) -> str:
-        return self.core.standing.incarnation
+        return self.core.admission.incarnation
 
     def receive(self, message: PeerMessage) -> None:
         self._messages.append(message)
@@ -486,7 +495,7 @@ class RaftNode(Driver[StateMachineT]):
                 return
             if self.core.configurations.latest.learners:
                 self.core.held_back = self.versions.held_back()
-            self.core.may_agree = self.machine.version > VERSION_0
+            self.core.may_store_lease_ms = self.machine.version > VERSION_0
             self.turn(now_ms, messages, lost_peers)
             self._serves_until_ms = 0
             if self._has_sent:

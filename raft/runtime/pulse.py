@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from mufakat_server.common.system.runtime import settle
 
-from .errors import StateDropped
+from ..errors import StateDropped
 
 #: The first turn after this interval is the next pulse. The interval ends between two heartbeats, so that turn is
 #: every fifth heartbeat despite jitter.

@@ -9,9 +9,9 @@ from collections.abc import Callable, Container
 from math import inf
 from typing import Any
 
-from .core.types import Entry, EntryKind, Index, SnapshotMeta, Term
-from .hooks import Timing
-from .state_machine import ApplyContext, StateMachine
+from ..core.types import Entry, EntryKind, Index, SnapshotMeta, Term
+from ..hooks import Timing
+from ..state_machine import ApplyContext, StateMachine
 
 #: If applying an entry takes longer than this, it is reported as slow. Applying blocks the event loop, so a
 #: leader sends no heartbeats meanwhile. Its followers elect another leader if that lasts for an election timeout.

@@ -16,14 +16,14 @@ from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from .core import voter_liveness
-from .core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
-from .core.membership import changed, with_member_details
-from .core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
-from .errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
+from ..core import voter_liveness
+from ..core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
+from ..core.membership import changed, with_member_details
+from ..core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
+from ..errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
+from ..messaging.peer_messages import ADD, BIND, REMOVE, MemberChange, MemberChangeReply, Transport
+from ..node_view import NodeView
 from .leadership import hand_over
-from .node_view import NodeView
-from .peer_messages import ADD, BIND, REMOVE, MemberChange, MemberChangeReply, Transport
 from .versions import Versions
 
 #: Time limit for a change, including the leadership transfer if the leader is removed.
@@ -97,12 +97,12 @@ class Membership:
         raise self._ended or NoLeader("no leader is known that could change the members")
 
     async def change_here(
-        self, change: MemberChange, give_up: float | None = None, *, life: str = "", known: int | None = None
+        self, change: MemberChange, give_up: float | None = None, *, group_id: str = "", known: int | None = None
     ) -> MemberChangeReply:
         """Executes the change if this node is the leader.
 
         Args:
-            life: a unique id for the group. The change stores it if the group has no id yet.
+            group_id: a unique id for the group. The change stores it if the group has no id yet.
             known: the highest log format version that the member supports. Given only when the member asks to join.
         """
         node = self._node
@@ -114,7 +114,7 @@ class Membership:
             if core.state.role is not Role.LEADER:
                 return MemberChangeReply("elsewhere")
             try:
-                wanted = configuration_after(core.configuration, change, life, node.config.addresses)
+                wanted = configuration_after(core.configuration, change, group_id, node.config.addresses)
                 if change.action == BIND:
                     node.versions.check(change.member, known)
                 if wanted == core.configuration:
@@ -170,7 +170,7 @@ class Membership:
 
 
 def configuration_after(
-    current: Configuration, change: MemberChange, life: str, addresses: Mapping[NodeId, str]
+    current: Configuration, change: MemberChange, group_id: str, addresses: Mapping[NodeId, str]
 ) -> Configuration:
     """Returns the configuration after the change, or raises ConfigurationRefused if it is not possible. `addresses`
     are the node addresses from the settings."""
@@ -186,7 +186,7 @@ def configuration_after(
     if not is_member:
         raise ConfigurationRefused(f"{change.member} is not a member")
     return with_member_details(
-        current, change.member, address=change.address, incarnation=change.incarnation, life=life
+        current, change.member, address=change.address, incarnation=change.incarnation, group_id=group_id
     )
 
 

@@ -24,10 +24,10 @@ from msgspec import Struct
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.threads import SYSTEM_THREADS, Queue, Threads
 
-from .core.ready import Persist
-from .core.types import Index, SnapshotMeta
-from .payload_refs import Manifest
-from .storage import DiskFull, Storage
+from ..core.ready import Persist
+from ..core.types import Index, SnapshotMeta
+from ..payload_refs import Manifest
+from . import DiskFull, Storage
 
 Result = TypeVar("Result")
 

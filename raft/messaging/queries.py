@@ -10,10 +10,10 @@ and safety must never depend on it.
 
 from collections.abc import Callable
 
-from .core.types import NO_NODE, NodeId, Role
-from .node_view import NodeView
+from ..core.types import NO_NODE, NodeId, Role
+from ..group.versions import Versions
+from ..node_view import NodeView
 from .peer_messages import Beacon, Transport
-from .versions import Versions
 
 #: A node that supports this log version can decode beacons. An older node would discard their whole frame.
 BEACONS_SINCE = 9

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import TypeVar
 
-from mufakat_server.common.loop_budget import WAKEUP_BUDGET
+from .loop_budget import WAKEUP_BUDGET
 
 Item = TypeVar("Item")
 

@@ -8,7 +8,8 @@ A turn applies a limited amount of work. The remaining entries wait for the next
 requests are not delayed. The limit counts *work units* (about one for each entry or event) instead of time, so that
 simulations are deterministic.
 
-A subclass provides the network, the disk and the clock: `raft.node.RaftNode` in production, or a test simulation.
+A subclass provides the network, the disk and the clock: `raft.node.node.RaftNode` in production, or a test
+simulation.
 """
 
 from abc import ABC, abstractmethod
@@ -19,21 +20,21 @@ from typing import Any, Generic
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-from .applier import Applier
-from .core.errors import ProposalRefused
-from .core.messages import ReadIndex
-from .core.progress import NOTIFY_MS
-from .core.raft import RaftCore
-from .core.ready import EMPTY_READY, Persist, Ready
-from .core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
-from .errors import NoQuorum, RaftError
-from .hooks import OPENING_TOPIC, RESTORED_TOPIC, TIMEOUTS_TOPIC, ServiceHooks, Timing, Withheld
-from .peer_messages import Forward, ForwardReply, PeerMessage
-from .requests.deadlines import Deadlines
-from .requests.proposals import Proposals
-from .requests.read_index import ReadIndexClient
-from .requests.withheld_responses import Publisher, ReleaseWaits
-from .state_machine import StateMachineT
+from ..core.errors import ProposalRefused
+from ..core.messages import ReadIndex
+from ..core.progress import NOTIFY_MS
+from ..core.raft import RaftCore
+from ..core.ready import EMPTY_READY, Persist, Ready
+from ..core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
+from ..errors import NoQuorum, RaftError
+from ..hooks import OPENING_TOPIC, RESTORED_TOPIC, TIMEOUTS_TOPIC, ServiceHooks, Timing, Withheld
+from ..messaging.peer_messages import Forward, ForwardReply, PeerMessage
+from ..requests.deadlines import Deadlines
+from ..requests.proposals import Proposals
+from ..requests.read_index import ReadIndexClient
+from ..requests.withheld_responses import Publisher, ReleaseWaits
+from ..runtime.applier import Applier
+from ..state_machine import StateMachineT
 
 #: A turn stops applying entries after this many work units, of about 10 us each. The last entry may exceed the
 #: limit. Each election message waits for one or two turns, so long turns would slow down elections. The limit is

@@ -14,10 +14,10 @@ that depends on it. This applies both to raising the version and to adding a nod
 
 from collections.abc import Callable
 
-from .core.errors import ConfigurationBusy, ConfigurationRefused
-from .core.types import Index, NodeId, Role, Term
-from .node_view import NodeView
-from .state_machine import FIRST_VERSION
+from ..core.errors import ConfigurationBusy, ConfigurationRefused
+from ..core.types import Index, NodeId, Role, Term
+from ..node_view import NodeView
+from ..state_machine import FIRST_VERSION
 
 
 class Versions:

@@ -13,9 +13,9 @@ No message may have more overhead than the constants below allow. tests/raft/nod
 
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
-from .core.config import CoreConfig
+from ..core.config import CoreConfig
+from ..snapshots.transfer import CHUNK_BYTES
 from .peer_messages import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX
-from .snapshots.transfer import CHUNK_BYTES
 
 #: Maximum size of a message's fixed fields (numbers and two node ids), without entries, commands or index lists.
 MESSAGE_OVERHEAD_BYTES = 512

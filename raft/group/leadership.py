@@ -10,11 +10,11 @@ from collections.abc import Callable, Container
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from .core.types import NO_NODE, NodeId, Role
-from .errors import OutcomeUnknown, TransferFailed
-from .hooks import LEADERLESS_SECONDS, UNAVAILABLE_TOPIC
-from .node_view import NodeView
-from .peer_messages import TransferReply, Transport
+from ..core.types import NO_NODE, NodeId, Role
+from ..errors import OutcomeUnknown, TransferFailed
+from ..hooks import LEADERLESS_SECONDS, UNAVAILABLE_TOPIC
+from ..messaging.peer_messages import TransferReply, Transport
+from ..node_view import NodeView
 
 #: Polling interval while a transfer is in progress. With an event, every role change would have to set it.
 POLL_SECONDS = 0.005

@@ -12,25 +12,25 @@ from .types import NO_NODE, Configuration, NodeId, Term
 FOUNDED_SUFFIX = "00000001"
 
 
-def is_founded(life: str) -> bool:
+def is_founded(group_id: str) -> bool:
     """Returns True if the group's first entry holds this identity. Only bound disks count in that group."""
-    return life[:1] == "g" and life.endswith(FOUNDED_SUFFIX)
+    return group_id[:1] == "g" and group_id.endswith(FOUNDED_SUFFIX)
 
 
 def needs_binding(configuration: Configuration, member: NodeId) -> bool:
     """Returns True if `member` gets no entries and counts in no quorum, because its id is bound to no disk yet."""
     is_unbound = not configuration.incarnation_of(member) and member in configuration.members
-    return is_unbound and is_founded(configuration.life)
+    return is_unbound and is_founded(configuration.group_id)
 
 
 @dataclass(slots=True)
-class Standing:
+class AdmissionState:
     """With the default values, the core runs plain Raft, which assumes that no disk is ever lost."""
 
     #: The random id of this node's data directory.
     incarnation: str = ""
-    #: The group identity, once it is known to be committed. Use `founding.committed_life`, which updates it.
-    life: str = ""
+    #: The group identity, once it is known to be committed. Use `founding.committed_group_id`, which updates it.
+    group_id: str = ""
     #: The reason why this disk must join an existing group. Empty once its log contains its admission.
     joining: str = ""
     #: True if the directory's files show that its log has had entries. If that log is empty, the disk has lost them.
@@ -40,11 +40,11 @@ class Standing:
     #: False if this node must not help to elect a node with an empty log, because the group may exist already.
     may_found: bool = True
     #: For the first entry: a source of new identities, and the addresses and disks of the initial members.
-    new_life: Callable[[], str] | None = None
+    new_group_id: Callable[[], str] | None = None
     addresses: Mapping[NodeId, str] = field(default_factory=dict)
     empty_disks: dict[NodeId, str] = field(default_factory=dict)
     #: The identity that each leader reported while this node had no group.
-    leader_lives: dict[tuple[NodeId, Term], str] = field(default_factory=dict)
+    leader_group_ids: dict[tuple[NodeId, Term], str] = field(default_factory=dict)
     #: Only for data without an identity: the leader that a known disk of the group follows.
     vouched_leader: NodeId = NO_NODE
     #: Leader: the time at which each member last asked to replace its lost disk.
@@ -56,4 +56,4 @@ class Standing:
             return True
         if bound := configuration.incarnation_of(id):
             return bound == self.incarnation
-        return not self.joining and not is_founded(configuration.life)
+        return not self.joining and not is_founded(configuration.group_id)

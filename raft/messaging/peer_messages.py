@@ -1,5 +1,5 @@
 """Defines the peer messages that the Raft algorithm (the *core*) does not handle: forwarded commands, snapshot chunks
-and membership changes. `raft.transport.codec` has the encoding, and `raft.message_limits` the size limits."""
+and membership changes. `raft.transport.codec` has the encoding, and `raft.messaging.limits` the size limits."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -7,9 +7,9 @@ from typing import Protocol, final
 
 from msgspec import Struct
 
-from .core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
-from .core.types import Index, NodeId, Term
-from .payload_refs import Listed
+from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
+from ..core.types import Index, NodeId, Term
+from ..payload_refs import Listed
 
 #: Maximum commands and bytes in one `Forward`. A single larger command is sent alone. The limit is low because, on
 #: a slow link, a large message delays all of its commands and the messages of other groups.
@@ -52,7 +52,7 @@ class ForwardReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
 
 @final
 class Beacon(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=13):
-    """A one-way message to the same service on a peer. `question` selects its handler (`raft.queries`)."""
+    """A one-way message to the same service on a peer. `question` selects its handler (`raft.messaging.queries`)."""
 
     sender: NodeId
     to: NodeId
@@ -104,7 +104,8 @@ BIND = "bind"
 
 
 class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A request to add or remove `member`, or to record the id of its data directory (see `raft.membership`)."""
+    """A request to add or remove `member`, or to record the id of its data directory (see
+    `raft.group.membership`)."""
 
     action: str
     member: NodeId
@@ -125,7 +126,7 @@ class MemberChangeReply(Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class TransferReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The leader has started a transfer to `successor`, unless `refusal` gives a reason (`raft.leadership`)."""
+    """The leader has started a transfer to `successor`, unless `refusal` gives a reason (`raft.group.leadership`)."""
 
     successor: NodeId = ""
     refusal: str = ""

@@ -1,6 +1,6 @@
 """Creates and compares group identities. An identity shows whether the logs of two nodes have the same origin.
 
-A group gets an identity (`life` in the code) when it is created, and a new identity at each restore of a backup:
+A group gets an identity (`group_id` in the code) when it is created, and a new identity at each restore of a backup:
 
     r0006449c1d2e3f-9c0d1e77a1b2
 
@@ -22,63 +22,65 @@ from random import Random
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-from .core.standing import FOUNDED_SUFFIX, is_founded
+from ..core.admission_state import FOUNDED_SUFFIX, is_founded
 
 #: The first letter of an identity: assigned by the group's leader, or created by a restore.
 _GIVEN, _RESTORED = "g", "r"
 #: The identity of a node with an empty log. It matches every identity.
-ANY_LIFE = "*"
+ANY_GROUP_ID = "*"
 #: Precedes the identity of a draft, which is a log whose first entry may still be replaced.
 DRAFT_PREFIX = "?"
 #: The data is from an older release, and no identity of it is known to be committed.
-UNKNOWN_LIFE = ""
+UNKNOWN_GROUP_ID = ""
 
 _FORM = re.compile(r"[gr][0-9a-f]{14}-[0-9a-f]{12}", re.ASCII)
 _TIME = slice(1, 15)
 
 
-def founded_life(*, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
+def founded_group_id(*, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
     """Returns a new, unique identity for the first entry of a group."""
     return f"{_GIVEN}{wall_us():014x}-{random.randbytes(2).hex()}{FOUNDED_SUFFIX}"
 
 
-def given_life(*, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
+def given_group_id(*, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
     """Returns a new, unique identity for a group that an older release created without one."""
     return f"{_GIVEN}{wall_us():014x}-{random.randbytes(6).hex()}"
 
 
-def restored_life(checksum: int, *, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
+def restored_group_id(checksum: int, *, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
     """Returns a new, unique identity for a group that is restored from the backup with this checksum."""
     return f"{_RESTORED}{wall_us():014x}-{random.randbytes(2).hex()}{checksum:08x}"
 
 
-def is_restored_from(life: str, checksum: int) -> bool:
-    """Returns True if `restored_life` created the identity from this checksum."""
-    return is_life(life) and is_restored(life) and life.endswith(f"{checksum:08x}")
+def is_restored_from(group_id: str, checksum: int) -> bool:
+    """Returns True if `restored_group_id` created the identity from this checksum."""
+    return is_group_id(group_id) and is_restored(group_id) and group_id.endswith(f"{checksum:08x}")
 
 
-def is_life(text: str) -> bool:
+def is_group_id(text: str) -> bool:
     return bool(_FORM.fullmatch(text))
 
 
-def is_restored(life: str) -> bool:
-    return life.startswith(_RESTORED)
+def is_restored(group_id: str) -> bool:
+    return group_id.startswith(_RESTORED)
 
 
-def made_us(life: str) -> int:
+def made_us(group_id: str) -> int:
     """Returns the creation time of the identity, in microseconds since 1970."""
-    return int(life[_TIME], 16)
+    return int(group_id[_TIME], 16)
 
 
 def may_be_the_same(one: str, other: str) -> bool:
     """Returns False if these identities prove that the data belongs to two groups. True is no proof of one group."""
-    if one == other or any(life.startswith((ANY_LIFE, DRAFT_PREFIX)) for life in (one, other)):
+    if one == other or any(group_id.startswith((ANY_GROUP_ID, DRAFT_PREFIX)) for group_id in (one, other)):
         return True
-    return UNKNOWN_LIFE in (one, other) and not any(is_restored(life) or is_founded(life) for life in (one, other))
+    return UNKNOWN_GROUP_ID in (one, other) and not any(
+        is_restored(group_id) or is_founded(group_id) for group_id in (one, other)
+    )
 
 
-def described_life(life: str) -> str:
-    if not is_life(life):
+def described_group_id(group_id: str) -> str:
+    if not is_group_id(group_id):
         return "unknown"
-    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(made_us(life) / 1_000_000))
-    return f"{life}, {'restored' if is_restored(life) else 'begun'} {when}"
+    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(made_us(group_id) / 1_000_000))
+    return f"{group_id}, {'restored' if is_restored(group_id) else 'begun'} {when}"

@@ -1,0 +1,1 @@
+"""Changes the members, the leader and the log version of a group."""

@@ -1,0 +1,1 @@
+"""One replica: `node` creates its parts and runs them on the event loop, and `driver` defines a turn."""
