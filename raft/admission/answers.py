@@ -76,7 +76,7 @@ def _replace(core: RaftCore, request: JoinRequest, config: NodeConfig) -> JoinRe
         return JoinReply(REFUSED, reason=reasons.other_disk(request))
     if not voter_liveness.is_silent(core, request.node):
         return wait(core)
-    core.admission.returned_ms[request.node] = core.now_ms
+    core.admission.on_member_returned(request.node, core.now_ms)
     if absent := [voter for voter in configuration.voters if not _is_running(core, voter)]:
         return JoinReply(REFUSED, reason=reasons.replaced_later(request, absent))
     # The incarnation stops a delayed attempt from removing the node after it has been added again.

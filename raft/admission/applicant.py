@@ -8,7 +8,8 @@
 An empty node takes part in Raft once it is a founder, a leader has admitted it, or a peer has invited its disk.
 
 The caller sends `request` to `peers` whenever `must_ask` says so, and passes the replies to `on_replies`. It stores
-`incarnation` and `joining` of the `AdmissionState` before it sets `is_admitted`, starts an empty node, or asks again.
+`incarnation` and `joining` of the `AdmissionState` before it calls `on_admitted`, starts an empty node, or asks
+again.
 """
 
 from collections.abc import Callable, Mapping
@@ -17,7 +18,7 @@ from dataclasses import dataclass, field
 from ..core import founding
 from ..core.quorum import quorum_size
 from ..core.raft import RaftCore
-from ..core.types import NO_NODE, NodeId, Role
+from ..core.types import NO_NODE, NodeId
 from . import reasons, trust
 from .messages import (
     ADMITTED,
@@ -55,13 +56,6 @@ class JoinSettings:
     members_file: str = ""
 
 
-def _record_evidence(core: RaftCore) -> None:
-    """Records that the group exists. This disk, which has no data of it, then never helps to create it again."""
-    core.admission.joining, core.admission.may_found = core.admission.joining or EMPTY, False
-    if not core.log.last_index and core.state.role is not Role.FOLLOWER:
-        core.become_follower(core.state.term, NO_NODE)
-
-
 class Applicant:
     """Makes the decisions of one node about its own membership. The two functions return unique values."""
 
@@ -84,11 +78,7 @@ class Applicant:
         self._hint: tuple[NodeId, str] = (NO_NODE, "")
         self._leader_seen_ms = core.now_ms
         self._commit_index = core.log.commit_index
-        core.admission.may_found, core.admission.new_group_id, core.admission.addresses = (
-            False,
-            new_group_id,
-            settings.founders,
-        )
+        core.admission.prepare_founding(settings.founders, new_group_id)
 
     @property
     def request(self) -> JoinRequest:
@@ -119,7 +109,7 @@ class Applicant:
         core, admission = self._core, self._core.admission
         stored = core.configurations.at(min(core.log.commit_index, core.log.durable_index))
         if stored.incarnation_of(core.id) == admission.incarnation:
-            admission.joining = ""
+            admission.on_binding_stored()
         # A leader sends no entries to a disk that it does not count. Only a join reply tells the reason.
         is_stalled = self._commit_index == core.log.commit_index < core.heard_commit_index
         self._commit_index = core.log.commit_index
@@ -129,7 +119,8 @@ class Applicant:
         self._leader_seen_ms = now_ms
         if is_stalled or not self.is_bound:
             return True
-        self.reason, admission.vouched_leader = "", NO_NODE
+        self.reason = ""
+        admission.vouch_for(NO_NODE)
         return False
 
     def on_replies(self, replies: Replies) -> JoinReply | None:
@@ -139,14 +130,14 @@ class Applicant:
         for id, reply in replies.items():
             self._hint = (reply.leader, reply.address) if reply.address else self._hint
             if reply.leader and (id, reply.incarnation) in core.configuration.incarnations:
-                admission.vouched_leader = reply.leader
+                admission.vouch_for(reply.leader)
         if _with(replies, REVERTED):
             # The log is valid, but votes may be forgotten. So the directory keeps its files and becomes a new server.
-            admission.incarnation, admission.joining, admission.is_admitted = self._new_incarnation(), REVERTED, False
+            admission.rejoin_as(self._new_incarnation(), REVERTED)
             self.reason = reasons.reverted("")
             return None
         if not founding.has_group(core) and any(reply.proves_group for reply in replies.values()):
-            _record_evidence(core)
+            core.group_found(EMPTY)
         admitting = max(_with(replies, ADMITTED), key=lambda reply: reply.term, default=None)
         if core.log.last_index:
             self.reason = self._why_rejected(replies)
@@ -159,10 +150,8 @@ class Applicant:
             # An invited disk must not create a group either, so `may_found` does not change.
             is_invited = any(reply.invites for reply in replies.values())
             return start if is_invited and not admission.has_had_entries else None
-        if not admission.may_found:
-            # A node that has left since its request may return with another disk.
-            admission.empty_disks = {id: reply.incarnation for id, reply in replies.items() if reply.incarnation}
-        admission.may_found, self._leader_seen_ms = True, core.now_ms
+        admission.allow_founding({id: reply.incarnation for id, reply in replies.items() if reply.incarnation})
+        self._leader_seen_ms = core.now_ms
         return start
 
     def _why_no_founder(self, replies: Replies) -> str:

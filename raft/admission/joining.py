@@ -163,7 +163,8 @@ class Joining:
         node = self._node
         if reply.begins == VERSION_0 and not founding.has_group(node.core):
             await self._begin_version0()
-        node.core.admission.is_admitted = reply.verdict == ADMITTED
+        if reply.verdict == ADMITTED:
+            node.core.admission.on_admitted()
         if not node.admitted:
             unadmitted = "founded a new group" if node.core.admission.may_found else "invited by a member"
             why = "admitted by the leader" if reply.verdict == ADMITTED else unadmitted

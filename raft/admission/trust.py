@@ -21,9 +21,9 @@ def meet(core: Server, peer: NodeId, incarnation: str, group_id: str, message: o
     if founding.has_group(core):
         return
     if group_id == ANY_GROUP_ID and incarnation:
-        core.admission.empty_disks[peer] = incarnation
+        core.admission.on_empty_peer(peer, incarnation)
     if isinstance(message, FROM_LEADER):
-        core.admission.leader_group_ids[peer, message.term] = group_id.removeprefix(DRAFT_PREFIX)
+        core.admission.on_leader_identity(peer, message.term, group_id.removeprefix(DRAFT_PREFIX))
 
 
 def is_foreign(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:

@@ -57,3 +57,48 @@ class AdmissionState:
         if bound := configuration.incarnation_of(id):
             return bound == self.incarnation
         return not self.joining and not is_founded(configuration.group_id)
+
+    # Inputs: creating a group
+
+    def prepare_founding(self, addresses: Mapping[NodeId, str], new_group_id: Callable[[], str]) -> None:
+        """Supplies the content of a first entry, and forbids a new group until `allow_founding`."""
+        self.may_found, self.addresses, self.new_group_id = False, addresses, new_group_id
+
+    def allow_founding(self, empty_disks: Mapping[NodeId, str]) -> None:
+        """Lets this node help to create the group, because enough initial members have replied that they are
+        empty."""
+        if not self.may_found:
+            # A node that has left since its request may return with another disk.
+            self.empty_disks = dict(empty_disks)
+        self.may_found = True
+
+    def on_empty_peer(self, peer: NodeId, incarnation: str) -> None:
+        self.empty_disks[peer] = incarnation
+
+    def on_leader_identity(self, leader: NodeId, term: Term, group_id: str) -> None:
+        self.leader_group_ids[leader, term] = group_id
+
+    # Inputs: joining a group
+
+    def must_join(self, reason: str) -> None:
+        """Forbids a new group. An earlier reason stays. `RaftCore.group_found` also ends a running election."""
+        self.joining, self.may_found = self.joining or reason, False
+
+    def rejoin_as(self, incarnation: str, reason: str) -> None:
+        """Makes this disk a new server, which the group must admit again."""
+        self.incarnation, self.joining, self.is_admitted = incarnation, reason, False
+
+    def on_admitted(self) -> None:
+        """Call this only after `incarnation` and `joining` are durable."""
+        self.is_admitted = True
+
+    def on_binding_stored(self) -> None:
+        """Records that the entry which binds this disk is committed, and durable in this node's log."""
+        self.joining = ""
+
+    def vouch_for(self, leader: NodeId) -> None:
+        """Accepts this leader although the data has no identity. `NO_NODE` ends that."""
+        self.vouched_leader = leader
+
+    def on_member_returned(self, member: NodeId, now_ms: int) -> None:
+        self.returned_ms[member] = now_ms

@@ -7,9 +7,13 @@ The driver (`raft.node.driver`) does the I/O. It passes in events, and then take
 Events carry the local time `now_ms`, and all randomness comes from the `Random` passed to the constructor. This
 module dispatches events to the handler modules (`election`, `replication`, ...) and performs role changes. The
 state that the handlers share is in `raft.core.server`, which also decides which messages must wait for the disk.
+
+Other code may read that state, but changes it only through the methods of `RaftCore` and of its `AdmissionState`.
+So this folder shows every way in which a vote, a commit or a lease can come about.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from . import (
@@ -95,11 +99,6 @@ class RaftCore(Server):
         if asker != NO_NODE:
             self.hurry_commit(asker)
         return first
-
-    def limit_appends(self, bytes_max: int | None) -> None:
-        """Lets the log grow by about this much from now on, or without a limit. Beyond that, a leader refuses
-        commands, and a follower ignores new entries. To the leader, this looks like lost messages."""
-        self.append_bytes_left = bytes_max
 
     def open_term(self, command: bytes | None) -> None:
         """Leader with `opens_late`: starts to serve clients. `command` precedes all their commands and reads."""
@@ -221,6 +220,18 @@ class RaftCore(Server):
         """Records that a local snapshot is durable. Entries before `retain_from` may be compacted."""
         snapshotting.on_taken(self, snapshot, retain_from)
 
+    def release_log(self, retain_from: Index) -> None:
+        """Drops the entries before `retain_from` that the last snapshot covers."""
+        snapshotting.compact(self, self.log.snapshot, retain_from)
+
+    def snapshot_advanced(self, peer: NodeId, fraction: float) -> None:
+        """Leader: records the fraction (0 to 1) of the snapshot that `peer` has received."""
+        snapshotting.on_advanced(self, peer, fraction)
+
+    def snapshot_takes_long(self, peer: NodeId) -> None:
+        """Leader: records that `peer` must fetch more payloads than the log can wait for."""
+        snapshotting.on_long_copy(self, peer)
+
     def snapshot_offered(self, snapshot: SnapshotMeta) -> None:
         """Commits the local entries that a leader's snapshot proves committed. It does not install the snapshot."""
         snapshotting.on_offered(self, snapshot)
@@ -271,6 +282,44 @@ class RaftCore(Server):
             self.become_follower(term, NO_NODE)
             self.state.grant_vote(vote)
         election.reset_deadline(self)
+
+    def group_found(self, reason: str) -> None:
+        """Records that the group exists. This disk has no data of the group, so it never helps to create it again."""
+        self.admission.must_join(reason)
+        if not self.log.last_index and self.state.role is not Role.FOLLOWER:
+            self.become_follower(self.state.term, NO_NODE)
+
+    # Policies of the driver. Each one holds until the next call.
+
+    def limit_appends(self, bytes_max: int | None) -> None:
+        """Lets the log grow by about this much from now on, or without a limit. Beyond that, a leader refuses
+        commands, and a follower ignores new entries. To the leader, this looks like lost messages."""
+        self.append_bytes_left = bytes_max
+
+    def limit_catching_up(self, bytes_max: int) -> None:
+        """Sets how much log the leader keeps for a follower that is catching up (`raft.core.catching_up`)."""
+        self.config = replace(self.config, catch_up_bytes_max=bytes_max)
+
+    def defer_elections(self, is_deferred: bool) -> None:
+        """Lets other nodes campaign first. This node still votes, and campaigns if no other node wins."""
+        self.defers_election = is_deferred
+
+    def avoid(self, members: frozenset[NodeId]) -> None:
+        """Grants no new read leases to these members. Their current leases stay valid until they expire."""
+        self.avoided = members
+
+    def hold_back(self, learners: frozenset[NodeId]) -> None:
+        """Promotes none of these learners to voter."""
+        self.held_back = learners
+
+    def allow_storing_lease_ms(self, is_allowed: bool) -> None:
+        """Sets whether all members can decode a configuration that has the duration of the read leases."""
+        self.may_store_lease_ms = is_allowed
+
+    def open_terms_late(self, stop_ms_min: int) -> None:
+        """Makes each later term of this leader wait for `open_term`. A pause of the leader then stops cluster time
+        only if that saves at least `stop_ms_min`."""
+        self.opens_late, self.stop_ms_min = True, stop_ms_min
 
     # Queries for the driver
 
@@ -323,6 +372,11 @@ class RaftCore(Server):
             rejected_messages=self.rejected_messages,
             heard_commit_index=self.heard_commit_index,
         )
+
+    def take_was_delayed(self) -> bool:
+        """Returns True if this node has seen an unusual delay since the last call."""
+        was_delayed, self.timeouts.was_delayed = self.timeouts.was_delayed, False
+        return was_delayed
 
     def take_ready(self) -> Ready:
         """Returns the work that the driver must do now. Each item is returned only once."""

@@ -47,7 +47,7 @@ class Timeouts:
         self.harmless_ms = self.min_ms // MARGIN
         #: While `delay_ms` is set: the time at which `update` must forget the oldest delay.
         self.update_due_ms = 0
-        #: Set at each delay. `raft.health` resets it.
+        #: Set at each delay. `RaftCore.take_was_delayed` resets it.
         self.was_delayed = False
         self._delays: deque[_Delay] = deque()
         #: The start and end of the latest pauses, newest first. Objects would keep freed memory from returning.

@@ -119,8 +119,7 @@ class Monitor:
 
     def _on_pulse(self, replica: RaftNode) -> None:
         core, now_ms = replica.core, self._now_ms()
-        if core.timeouts.was_delayed or (replica.disk.waiting and _write_age_ms(replica) > WRITE_AGE_MS_MAX):
-            core.timeouts.was_delayed = False
+        if core.take_was_delayed() or (replica.disk.waiting and _write_age_ms(replica) > WRITE_AGE_MS_MAX):
             self._request_examination(now_ms)
         if self._examination is None and (self._clock.was_set() or now_ms >= self._report_due_ms):
             self._paused_ms = 0
@@ -293,7 +292,7 @@ class Monitor:
     def _on_verdict(self) -> None:
         verdict = self._verdict
         for replica in self._replicas:
-            replica.core.avoided = verdict.avoided
+            replica.core.avoid(verdict.avoided)
             replica.stuck_reason = verdict.sick[self._id].problem if self._id in verdict.stuck else ""
         before, self._logged = self._logged, {name: each.cause for name, each in verdict.sick.items()}
         for name, each in verdict.sick.items():

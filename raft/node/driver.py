@@ -185,14 +185,14 @@ class Driver(ABC, Generic[StateMachineT]):
         """Called at startup. No entries are applied until `on_restored` reports that this snapshot is loaded."""
         self._awaiting_snapshot = snapshot
         self.applier.restored(SnapshotMeta())
-        self.core.defers_election = True
+        self.core.defer_elections(True)
 
     def on_restored(self, snapshot: SnapshotMeta) -> None:
         """Resumes applying entries after the state machine was restored from this snapshot."""
         if self._awaiting_snapshot == snapshot:
             # Resume only for the expected snapshot. If a newer snapshot has arrived, applying stays paused.
             self._awaiting_snapshot = None
-            self.core.defers_election = False
+            self.core.defer_elections(False)
         self.applier.restored(snapshot)
         self.applier.announce(RESTORED_TOPIC, snapshot)
         self.core.applied(snapshot.index)

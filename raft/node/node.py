@@ -155,7 +155,7 @@ class RaftNode(Driver[StateMachineT]):
         self.service = service
         assert service.withheld is not None or not self.config.core.lease_ms, "read leases need `withheld`"
         if service.opening is not None:
-            self.core.opens_late, self.core.stop_ms_min = True, service.opening.stop_ms_min
+            self.core.open_terms_late(service.opening.stop_ms_min)
 
     # Methods for the service, which `RaftReplica` documents
 
@@ -494,8 +494,9 @@ class RaftNode(Driver[StateMachineT]):
                 self._alarm.set(now_ms + self._wake_ms, now_ms)
                 return
             if self.core.configurations.latest.learners:
-                self.core.held_back = self.versions.held_back()
-            self.core.may_store_lease_ms = self.machine.version > VERSION_0
+                self.core.hold_back(self.versions.held_back())
+            if (is_upgraded := self.machine.version > VERSION_0) != self.core.may_store_lease_ms:
+                self.core.allow_storing_lease_ms(is_upgraded)
             self.turn(now_ms, messages, lost_peers)
             self._serves_until_ms = 0
             if self._has_sent:

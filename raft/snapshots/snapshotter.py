@@ -18,7 +18,6 @@ import queue
 import sys
 from collections.abc import Coroutine, Iterator
 from contextlib import suppress
-from dataclasses import replace
 from enum import Enum, auto
 from itertools import chain
 from typing import Protocol
@@ -186,7 +185,7 @@ class Snapshotter:
         segment_bytes = self.interval.bytes if self.interval.is_shortened else sys.maxsize
         file_bytes = self._storage.payloads.limit_bytes = node.disk_limits.file_bytes_max
         self._storage.limit_segments(min(file_bytes, segment_bytes))
-        node.core.config = replace(node.core.config, catch_up_bytes_max=self.interval.catch_up_bytes_max)
+        node.core.limit_catching_up(self.interval.catch_up_bytes_max)
 
     def _on_pulse(self) -> None:
         """Does the work that may be due while no entry is applied."""
@@ -298,7 +297,7 @@ class Snapshotter:
         if catching_up.needed_from(core) >= retain_from:
             first = min(retain_from, core.log.first_index + DROPPED_ENTRIES_MAX)
             self.retains_extra_entries = first < retain_from
-            snapshotting.compact(core, core.log.snapshot, first)
+            core.release_log(first)
 
     # Sending and receiving
 

@@ -114,12 +114,12 @@ class SnapshotSending:
                 if answer.left_bytes:
                     most_bytes = max(most_bytes, answer.left_bytes)
                     if most_bytes > core.config.catch_up_bytes_max:
-                        snapshotting.on_long_copy(core, message.to)
+                        core.snapshot_takes_long(message.to)
                     elif answer.left_bytes != left_bytes:
-                        snapshotting.on_advanced(core, message.to, 1.0)
+                        core.snapshot_advanced(message.to, 1.0)
                     left_bytes = answer.left_bytes
                 elif answer.next_offset > offset:
-                    snapshotting.on_advanced(core, message.to, answer.next_offset / reader.size)
+                    core.snapshot_advanced(message.to, answer.next_offset / reader.size)
                 else:
                     setbacks += 1
                     if setbacks > SETBACKS_MAX:
