@@ -8,7 +8,7 @@ from itertools import islice
 from .core.types import Entry, Index, NodeId, SnapshotMeta
 from .messaging.peer_messages import MemberChange
 from .node.node import RaftNode
-from .payload_refs import Payload, in_groups
+from .payload_refs import Listed, Payload, in_groups
 from .payloads.keeper import StatePayloads
 from .reporting.election_history import ElectionRecord
 from .storage import payloads
@@ -26,8 +26,8 @@ class Administration:
         return await self._node.membership.change(change)
 
     async def move_leadership(self, to: NodeId) -> tuple[NodeId, NodeId]:
-        """See `raft.group.leadership.transfer`."""
-        return await self._node.move_leadership(to)
+        """See `Leadership.transfer`."""
+        return await self._node.leadership.transfer(to)
 
     def version_to_raise(self) -> int | None:
         """Leader only: returns the log version to which the group can be raised now, or None."""
@@ -67,10 +67,14 @@ class Administration:
             hold.manifest = copied.manifest
             yield copied.manifest, copied.in_memory
 
+    async def read_payloads(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+        """See `PayloadReplica.read_payloads`."""
+        return await self._node.read_payloads(listed)
+
     async def repair_payloads(self) -> AsyncIterator[tuple[int, int]]:
         """Checks all payloads, and restores damaged ones from peers. Yields the checked bytes and the total."""
         # Until the log is replayed, the state has messages whose payloads were freed.
-        while self._node.is_loading:  # noqa: ASYNC110 - the end of the replay has no event
+        while self._node.condition.is_loading:  # noqa: ASYNC110 - the end of the replay has no event
             await asyncio.sleep(LOADING_POLL_SECONDS)
         total = self._node.stored_payload_bytes()
         yield 0, total

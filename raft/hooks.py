@@ -1,39 +1,10 @@
-"""Defines how a replica calls its service: the topics of its events, and the callbacks that it gets when it is
-created. `raft.replica` has the opposite direction."""
+"""Defines the callbacks that a replica gets when it is created. `raft.replica` has the opposite direction."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
 from .core.types import Entry, Index, NodeId
-
-# The topics for `RaftReplica.subscribe`
-
-#: Sent once: `is_current` is now true.
-CURRENT_TOPIC = "raft.current"
-#: The state machine has no state until `RESTORED_TOPIC` is announced.
-DROPPED_TOPIC = "raft.dropped"
-#: The state machine was restored from a snapshot. The body is the snapshot's metadata.
-RESTORED_TOPIC = "raft.restored"
-#: This leader has applied the entries of all earlier terms, and has accepted no command yet.
-OPENING_TOPIC = "raft.opening"
-#: The election timeout has changed. The body is `Timeouts.factor`.
-TIMEOUTS_TOPIC = "raft.timeouts"
-#: The group's configuration has changed. The body is the new configuration.
-CONFIGURATION_TOPIC = "raft.configuration"
-#: The connection to a peer broke or was refused. The body is the peer's id.
-PEER_LOST_TOPIC = "raft.peer_lost"
-#: This process has resumed after a pause. The body is the length of the pause in milliseconds.
-PAUSED_TOPIC = "raft.paused"
-#: This node stops accepting requests. The body is the error that new requests get.
-CLOSED_TOPIC = "raft.closed"
-#: This node runs no more turns. The body is the same error.
-ENDED_TOPIC = "raft.ended"
-#: This node cannot follow the log. Sent after every `LEADERLESS_SECONDS` without a leader, which is longer than an
-#: election, and repeatedly while its disk is stuck. The body is the error of new requests. Waiting requests should
-#: fail with it, so that their clients try another node.
-UNAVAILABLE_TOPIC = "node.unavailable"
-LEADERLESS_SECONDS = 3.0
 
 IsDone = Callable[[NodeId, Index], bool]
 

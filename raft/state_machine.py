@@ -8,13 +8,15 @@ To notify clients, for example that a lock was granted or a queue has a message,
 itself, and needs no message from the leader.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 from msgspec import Struct
 from typing_extensions import TypeVar
 
 from .core.types import Index
+from .events import Events
 from .payload_refs import Payload, PayloadRef
 
 #: A Raft group's *log version* defines which commands its log may contain (`raft.group.versions`). A new group starts
@@ -32,7 +34,7 @@ class ApplyContext(Struct):
     #: The entry's cluster time in milliseconds. It never decreases from one entry to the next.
     time_ms: int
     #: `(topic, body)` pairs for this node's listeners, in order. Replicated state must not depend on them.
-    events: list[tuple[str, Any]] = []
+    events: Events = list[Any]()
     #: `(request id, result)` pairs for earlier requests that had to wait, for example for a lock. A pair is added
     #: when such a request gets its result, or is cancelled after its lock was granted. A retry with the same
     #: idempotency key then gets this result, except that a cancelled request is executed again.
@@ -71,44 +73,57 @@ class PayloadOwner(Protocol):
         """Replaces the bytes of a payload with its reference, if the state still has them."""
 
 
-class StateMachine(Protocol):
-    """The replicated state of a Raft group."""
+class StateMachine(ABC):
+    """The replicated state of a Raft group. A subclass needs only `apply`, `snapshot` and `restore`."""
 
     #: The log version after the applied entries, the version that the log began with, and the highest version that
     #: this machine supports.
-    version: int
-    begins: int
-    known: int
+    version: int = FIRST_VERSION
+    begins: int = FIRST_VERSION
+    known: int = FIRST_VERSION
     #: False from `drop` until the end of `restore`.
-    has_state: bool
+    has_state: bool = True
+    #: Combines commands into one command that executes them in order and returns the list of their results. Without
+    #: this function, each command gets a log entry of its own.
+    join: Callable[[Sequence[bytes]], bytes] | None = None
 
-    @property
-    def payloads(self) -> PayloadOwner | None:
-        """None if snapshots contain all data. Keep no reference to it, because `restore` replaces it."""
-
-    def join(self, commands: Sequence[bytes]) -> bytes:
-        """Combines commands into one command that executes them in order and returns the list of their results."""
-
+    @abstractmethod
     def apply(self, context: ApplyContext, command: bytes) -> Any:
         """Executes a committed command and returns its result. Deadlines up to `context.time_ms` are handled first.
         An exception stops the node, so raise only for a command that no release of this software accepts."""
 
-    def advance(self, context: ApplyContext) -> None:
+    @abstractmethod
+    def snapshot(self) -> Iterator[bytes]:
+        """Copies the state immediately, and returns an iterator that encodes the copy. Encoding one chunk takes at
+        most a few milliseconds. Newer entries may be applied between the chunks, and before the first one. So this
+        method must not be a generator, which would copy the state too late."""
+
+    @abstractmethod
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replaces the whole state with the output of `snapshot`. This method runs on a thread. Unless `drop` keeps
+        the readers away, build the new state first, and then replace the old state with one assignment."""
+
+    def advance(self, context: ApplyContext) -> None:  # noqa: B027 - a machine without deadlines does nothing
         """Advances cluster time to `context.time_ms`, and handles the expirations and deliveries that are due."""
 
     def next_due_ms(self) -> int | None:
         """Returns the cluster time at which `advance` next has work to do, or None without pending deadlines."""
+        return None
 
-    def snapshot(self) -> Iterator[bytes]:
-        """Copies the state immediately, and returns an iterator that encodes the copy. Encoding one chunk takes at
-        most a few milliseconds. Newer entries may be applied between the chunks."""
+    @property
+    def payloads(self) -> PayloadOwner | None:
+        """None if snapshots contain all data. Keep no reference to the owner, because `restore` replaces it."""
+        return None
 
     def drop(self) -> list[object]:
         """Gives up the state before a `restore`, and returns its root objects for the caller to free. Until the
-        restore ends, the versions keep their values, `payloads` is None, and other reads raise StateDropped."""
+        restore ends, the versions keep their values, `payloads` is None, and other reads raise StateDropped.
+        By default, the machine keeps the old state, so a restore needs memory for both states."""
+        return []
 
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replaces the whole state with the output of `snapshot`."""
+    def begin_version0(self) -> None:
+        """Prepares an empty machine to join a group whose log began with log version 0."""
+        self.begins = self.version = VERSION_0
 
 
 StateMachineT = TypeVar("StateMachineT", bound=StateMachine, default=StateMachine, covariant=True)

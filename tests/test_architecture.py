@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from importlib.util import resolve_name
+from itertools import repeat
 from pathlib import Path
 
 import pytest
@@ -187,6 +188,8 @@ USERS_OF_REPLICAS = modules_in(
 #: All that services may import from `raft`, apart from constants.
 RAFT_INTERFACE = (
     "raft.replica",
+    "raft.capabilities",
+    "raft.events",
     "raft.hooks",
     "raft.state_machine",
     "raft.errors",
@@ -194,9 +197,7 @@ RAFT_INTERFACE = (
     "raft.core.types",
     "raft.core.quorum",
     "raft.payload_refs",
-    "common.yielding",
     "raft.admission.group_identity",
-    "raft.admission.cluster_id",
     "raft.reporting.status.NodeStatus",
     "raft.requests.flow_control",
     "raft.requests.deadlines.StepTimer",
@@ -208,16 +209,16 @@ RAFT_INTERFACE = (
 OPERATORS = ("services.operations", "services.base.node", "services.server", "services.compat.detection")
 RAFT_FOR_OPERATORS = (
     "raft.administration",
+    "raft.host_settings",
+    "raft.host_state",
     "raft.messaging.peer_messages.MemberChange",
     "raft.reporting.election_history.ElectionRecord",
     "raft.reporting.election_history.StepName",
-    "raft.reporting.observers",
     "raft.storage",
     "raft.admission.joining.is_empty",
     "raft.core.membership.decode_configuration",
     "raft.transport.partition",
     "raft.health.sickness",
-    "raft.health.wall_clock.WallClock",
 )
 
 
@@ -232,6 +233,15 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
     ),
     "services import only the interface of Raft": (
         [each for each in USERS_OF_REPLICAS if not within(each, *OPERATORS)], is_raft_beyond(*RAFT_INTERFACE), names
+    ),
+    "the application imports only the host and its settings": (
+        ["services.app"], lambda name: within(name, "raft") and not within(name, "raft.host", "raft.host_settings"),
+        names,
+    ),
+    "no part of a replica knows its node": (
+        modules_in("raft", but=("raft.node", "raft.host", "raft.administration", "raft.health", "raft.transport")),
+        is_in("raft.node"),
+        names,
     ),
     "operations import no part of a replica": (
         USERS_OF_REPLICAS, is_raft_beyond(*RAFT_INTERFACE, *RAFT_FOR_OPERATORS), names
@@ -284,9 +294,10 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
         f"{known} is imported only by the wiring": (modules_in(*PACKAGES, but=wiring), is_in(known), names_at_runtime)
         for known, wiring in {
             "raft.core.raft": ("raft",),
-            "raft.node.node": ("raft", "services.app"),
-            "raft.storage.disk_queue": ("raft", "services.app"),
-            "raft.transport": ("raft", "services.app"),
+            "raft.host": ("services.app",),
+            "raft.node": ("raft", "services.simulation.skipping"),
+            "raft.storage.disk_queue": ("raft",),
+            "raft.transport": ("raft",),
             **{
                 f"services.{service}.{part}": (f"services.{service}", "services.operations", "services.compat")
                 for service in SERVICES
@@ -454,7 +465,7 @@ def members_of(*defining: str) -> set[str]:
 
 def test_services_use_only_the_interface_of_a_replica():
     """mypy cannot check a value of the type `Any`, so this test compares attribute names."""
-    hidden = members_of("raft.node.node", "raft.node.driver") - members_of("raft.replica")
+    hidden = members_of("raft.node.node", "raft.node.driver") - members_of("raft.replica", "raft.capabilities")
     replica = re.compile(r"(node|replica|nodes\[.*\]|node\(\)|replica_of\(.*\)|raft|deadlines)$")
     parts = {"core", "applier", "pulse", "snapshotter"}
 
@@ -508,6 +519,86 @@ def test_state_is_assigned_in_one_module(attributes, owner, of):
         for module, target in assigned
         if target.attr in attributes and ast.unparse(target.value).endswith(of)
     ] == []
+
+
+#: The methods that change a list, a set or a dict.
+MUTATORS = {
+    "add",
+    "append",
+    "clear",
+    "discard",
+    "extend",
+    "insert",
+    "pop",
+    "popitem",
+    "remove",
+    "setdefault",
+    "update",
+}
+#: The names under which code holds the core itself.
+CORE_NAMES = ("core", "_core")
+
+
+def writes_into_core(root: ast.AST) -> list[int]:
+    """Returns the lines that change something which they reach through the core, directly or by another name."""
+    aliases: set[str] = set()
+
+    def is_of_core(node: ast.AST) -> bool:
+        if isinstance(node, ast.Name | ast.Attribute):
+            name = ast.unparse(node)
+            if name in aliases or name.rpartition(".")[2] in CORE_NAMES:
+                return True
+        if isinstance(node, ast.Call):
+            return getattr(node.func, "attr", "") in ("get", "values", "items") and is_of_core(node.func.value)
+        return isinstance(node, ast.Attribute | ast.Subscript) and is_of_core(node.value)
+
+    def bind(target: ast.AST, value: ast.AST) -> None:
+        if isinstance(target, ast.Tuple):
+            values = value.elts if isinstance(value, ast.Tuple) else repeat(value)
+            for pair in zip(target.elts, values, strict=False):
+                bind(*pair)
+        elif is_of_core(value):
+            aliases.add(ast.unparse(target))
+
+    changed = []
+    for node in sorted(ast.walk(root), key=lambda each: getattr(each, "lineno", 0)):
+        match node:
+            case (
+                ast.Assign(targets=[target, *_], value=value) | ast.NamedExpr(target, value) | ast.For(target, value)
+            ):
+                bind(target, value)
+            case ast.Attribute(ctx=ast.Store() | ast.Del()) | ast.Subscript(ctx=ast.Store() | ast.Del()):
+                changed.append(node.value)
+            case ast.Call(func=ast.Attribute(owner, method)) if method in MUTATORS:
+                changed.append(owner)
+            case ast.Call(func=ast.Name("setattr") | ast.Attribute(attr="__setattr__"), args=[owner, *_]):
+                changed.append(owner)
+    return [each.lineno for each in changed if is_of_core(each)]
+
+
+def test_only_the_core_assigns_its_fields():
+    """A reader can then audit the safety of votes and leases from `raft/core/` alone."""
+    outside = modules_in("raft", "services", but=("raft.core", "services.simulation"))
+    users = [module for module in outside if "core" in modules()[module].read_text("utf-8")]
+
+    assert [f"{module}:{line}" for module in users for line in writes_into_core(tree(module))] == []
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "node.core.avoided = sick",
+        "self._core.cluster_time.base_ms += 1",
+        "core.admission.empty_disks[peer] = disk",
+        "core.progress.pop(peer)",
+        "now, admission = 0, core.admission; reason, admission.may_found = '', True",
+        "self._timeouts = core.timeouts; self._timeouts.was_delayed = False",
+        "for peer, each in core.progress.items(): each.advanced_ms = 0",
+        "setattr(core, 'held_back', learners)",
+    ],
+)
+def test_a_write_into_the_core_is_detected(code):
+    assert writes_into_core(ast.parse(code)) == [1]
 
 
 def test_no_raft_callback_does_nothing_until_it_is_assigned():

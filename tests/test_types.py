@@ -21,6 +21,9 @@ MISTAKES = {
     "cache query": ("cache", "coherence.store.statistics().tags", "coherence.store.statistisc().tags"),
     "cache field": ("cache", 'result["found"]', 'result["foudn"]'),
     "cache searched field": ("cache", '"found" in result', '"fuond" in result'),
+    "missing wiring": ("cache", "renewals=Renewals(", "renewlas=Renewals("),
+    "leases in the lock service": ("lock", "Deadlocks(node)", "Deadlocks(node.may_serve_locally())"),
+    "body of an event": ("cache", "lambda _: coherence.on_restored()", "lambda _: _.indxe"),
 }
 
 

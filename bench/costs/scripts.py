@@ -70,7 +70,9 @@ _CONTEXT = new_context()
 
 
 def new_staged(find: Callable, context: NodeContext = _CONTEXT) -> StagedChanges:
-    return StagedChanges(context, find, now_ms=1, interpreter=Interpreter(seed=1), find_script={}.get)
+    return StagedChanges(
+        context, find, now_ms=1, interpreter=Interpreter(seed=1), find_script={}.get, subscribers=None
+    )
 
 
 def measure(text: bytes) -> str:

@@ -24,6 +24,12 @@ CONNECTIONS: dict[Occupant, str] = {
 RESERVE_ADVICE = "add the ports to the sysctl setting net.ipv4.ip_local_reserved_ports"
 
 
+class CannotListen(OSError):
+    """The node cannot listen on an address. The message names the address, and `errno` gives the reason."""
+
+    port = 0
+
+
 def occupant(port: int) -> Occupant:
     """Returns what occupies a port that cannot be bound."""
     rows = [line.split() for name in ("tcp", "tcp6") for line in _read(TABLES / name).splitlines()[1:]]

@@ -11,19 +11,20 @@ caller that got no reply can simply retry, and a leader that crashes during a ch
 """
 
 import asyncio
-from collections.abc import Mapping
-from typing import Protocol
+from collections.abc import Callable, Mapping
 
 from mufakat_server.common.telemetry.logs import get_logger
 
+from ..config import NodeConfig
 from ..core import voter_liveness
 from ..core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
 from ..core.membership import changed, with_member_details
+from ..core.raft import RaftCore
 from ..core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
 from ..errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
 from ..messaging.peer_messages import ADD, BIND, REMOVE, MemberChange, MemberChangeReply, Transport
-from ..node_view import NodeView
-from .leadership import hand_over
+from ..runtime.condition import Condition
+from .leadership import Leadership
 from .versions import Versions
 
 #: Time limit for a change, including the leadership transfer if the leader is removed.
@@ -36,18 +37,26 @@ POLL_SECONDS = 0.01
 logger = get_logger("raft.membership")
 
 
-class _Node(NodeView, Protocol):
-    """The attributes of `RaftNode` that this module uses."""
-
-    versions: Versions
-
-    def propose_configuration(self, configuration: Configuration) -> Index: ...
-
-
 class Membership:
-    def __init__(self, node: _Node, transport: Transport) -> None:
-        self._node = node
+    def __init__(
+        self,
+        config: NodeConfig,
+        core: RaftCore,
+        condition: Condition,
+        transport: Transport,
+        versions: Versions,
+        leadership: Leadership,
+        now_ms: Callable[[], int],
+        wake: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._core = core
+        self._condition = condition
         self._transport = transport
+        self._versions = versions
+        self._leadership = leadership
+        self._now_ms = now_ms
+        self._wake = wake
         #: Set by `fail_all`. No change is possible afterwards.
         self._ended: RaftError | None = None
         #: The timeouts of the changes in progress, in order of arrival. The dict is used as an ordered set.
@@ -70,15 +79,15 @@ class Membership:
             OutcomeUnknown: the change may or may not have been made. A retry is safe.
             RaftError: this node is closed.
         """
-        if self._node.closed is not None:
-            raise self._node.closed
+        if self._condition.closed is not None:
+            raise self._condition.closed
         #: True if an attempt may have made the change. `before` is the value from before the current attempt.
         asked = False
         try:
             async with asyncio.timeout(CHANGE_SECONDS_MAX) as bound:
                 self._timeouts[bound] = None
                 while True:
-                    before, asked = asked, asked or self._node.core.state.leader != NO_NODE
+                    before, asked = asked, asked or self._core.state.leader != NO_NODE
                     reply = await self._send_to_leader(change)
                     if reply.outcome in ("done", "same"):
                         return reply.outcome == "done" or before
@@ -105,31 +114,31 @@ class Membership:
             group_id: a unique id for the group. The change stores it if the group has no id yet.
             known: the highest log format version that the member supports. Given only when the member asks to join.
         """
-        node = self._node
         give_up = self._time() + CHANGE_SECONDS_MAX if give_up is None else give_up
-        asked_ms = node.now_ms()
+        asked_ms = self._now_ms()
         handed_over = False
         while self._time() < give_up and self._ended is None:
-            core = node.core
+            core = self._core
             if core.state.role is not Role.LEADER:
                 return MemberChangeReply("elsewhere")
             try:
-                wanted = configuration_after(core.configuration, change, group_id, node.config.addresses)
+                wanted = configuration_after(core.configuration, change, group_id, self._config.addresses)
                 if change.action == BIND:
-                    node.versions.check(change.member, known)
+                    self._versions.check(change.member, known)
                 if wanted == core.configuration:
                     # Wait for the commit, because a new leader can still overwrite an uncommitted configuration.
                     committed = await self._committed(core.configurations.latest_index, None, give_up)
                     return MemberChangeReply("same" if committed else "unknown")
                 if change.action == ADD:
-                    node.versions.check(change.member, known)
+                    self._versions.check(change.member, known)
                 # Check before the leadership transfer, so that a rejected change has no side effects.
                 voter_liveness.check_removal(core, wanted, after_ms=asked_ms)
-                if change.action == REMOVE and change.member == node.id and not handed_over:
+                if change.action == REMOVE and change.member == self._core.id and not handed_over:
                     handed_over = True
-                    await hand_over(node, HANDOVER_SECONDS_MAX)
+                    await self._leadership.hand_over(HANDOVER_SECONDS_MAX)
                     continue
-                index = node.propose_configuration(wanted)
+                self._wake()
+                index = core.propose_configuration(wanted, core.now_ms)
             except ConfigurationBusy:
                 await asyncio.sleep(POLL_SECONDS)
                 continue
@@ -137,15 +146,16 @@ class Membership:
                 return MemberChangeReply("refused", str(refusal))
             except NotLeading:
                 return MemberChangeReply("elsewhere")
-            logger.info("membership change proposed", group=node.group, action=change.action, member=change.member)
+            logger.info(
+                "membership change proposed", group=self._config.group, action=change.action, member=change.member
+            )
             committed = await self._committed(index, core.state.term, give_up)
             return MemberChangeReply("done" if committed else "unknown")
         return MemberChangeReply("unknown")
 
     async def _send_to_leader(self, change: MemberChange) -> MemberChangeReply:
-        node = self._node
-        leader = node.core.state.leader
-        if leader == node.id:
+        leader = self._core.state.leader
+        if leader == self._core.id:
             return await self.change_here(change)
         if leader == NO_NODE:
             return MemberChangeReply("elsewhere")
@@ -157,7 +167,7 @@ class Membership:
     async def _committed(self, index: Index, term: Term | None, give_up: float) -> bool:
         """Waits until `index` is committed. Returns False on timeout or shutdown. If `term` is given, also returns
         False if a new term begins first, or if the committed entry is from another term."""
-        core = self._node.core
+        core = self._core
         while core.log.commit_index < index:
             if self._time() > give_up or self._ended is not None or (term is not None and core.state.term != term):
                 return False

@@ -15,17 +15,27 @@ that depends on it. This applies both to raising the version and to adding a nod
 from collections.abc import Callable
 
 from ..core.errors import ConfigurationBusy, ConfigurationRefused
+from ..core.raft import RaftCore
 from ..core.types import Index, NodeId, Role, Term
-from ..node_view import NodeView
-from ..state_machine import FIRST_VERSION
+from ..runtime.applier import Applier
+from ..state_machine import FIRST_VERSION, StateMachine
 
 
 class Versions:
     """Manages the log version for a `RaftNode`."""
 
-    def __init__(self, node: NodeView, reported: Callable[[NodeId], int | None]) -> None:
-        self._node = node
-        self._machine = node.machine
+    def __init__(
+        self,
+        core: RaftCore,
+        machine: StateMachine,
+        applier: Applier,
+        wake: Callable[[], None],
+        reported: Callable[[NodeId], int | None],
+    ) -> None:
+        self._core = core
+        self._machine = machine
+        self._applier = applier
+        self._wake = wake
         #: Returns the highest version that a member supports (`Transport.known_by`).
         self.reported = reported
         #: The term and version of this node's last proposal to raise the version.
@@ -33,7 +43,7 @@ class Versions:
 
     def to_raise(self) -> int | None:
         """Leader only: returns the version to which the group can be raised now, or None."""
-        if self._node.core.state.role is not Role.LEADER:
+        if self._core.state.role is not Role.LEADER:
             return None
         lowest = self._known_to_all()
         try:
@@ -46,8 +56,8 @@ class Versions:
         return self._known_to_all() > max(self._machine.version, FIRST_VERSION)
 
     def _known_to_all(self) -> int:
-        members = self._node.core.configuration.members
-        versions = [self._machine.known if member == self._node.id else self.reported(member) for member in members]
+        members = self._core.configuration.members
+        versions = [self._machine.known if member == self._core.id else self.reported(member) for member in members]
         return min((FIRST_VERSION if version is None else version for version in versions), default=FIRST_VERSION)
 
     def raise_to(self, version: int, command: bytes) -> Index:
@@ -56,13 +66,12 @@ class Versions:
         Raises:
             NotLeading, TransferInProgress, TooMuchUncommitted, FollowerBehind: nothing was appended.
         """
-        node = self._node
         # Do not use `RaftNode.propose`, which could forward the command to a new leader. That leader may have added
         # members whose versions were not checked here.
         assert version == self.to_raise(), "the version that every member knows now"
-        index = node.core.propose([command], node.core.now_ms)
-        self._proposed = (node.core.state.term, version)
-        node.wake()
+        index = self._core.propose([command], self._core.now_ms)
+        self._proposed = (self._core.state.term, version)
+        self._wake()
         return index
 
     def check(self, member: NodeId, known: int | None = None) -> None:
@@ -85,7 +94,7 @@ class Versions:
 
     def held_back(self) -> frozenset[NodeId]:
         """Leader only: returns the learners that cannot be promoted, because they lack the required version."""
-        core = self._node.core
+        core = self._core
         if core.state.role is not Role.LEADER:
             return frozenset()
         learners = core.configuration.learners
@@ -98,8 +107,7 @@ class Versions:
     def _needed(self) -> int:
         """Leader only: returns the version that members must support: the current version, or a pending higher one.
         Raises ConfigurationBusy while entries of earlier terms are unapplied, because they may raise the version."""
-        node = self._node
-        if node.applier.applied_index < node.core.term_start_index:
+        if self._applier.applied_index < self._core.term_start_index:
             raise ConfigurationBusy("the leader has not applied the entries of earlier terms yet; try again")
         term, version = self._proposed
-        return max(self._machine.version, version if term == node.core.state.term else FIRST_VERSION)
+        return max(self._machine.version, version if term == self._core.state.term else FIRST_VERSION)

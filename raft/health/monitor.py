@@ -15,7 +15,7 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import WireError, pack_known, unpacker
 
 from ..core.types import NodeId
-from ..hooks import CLOSED_TOPIC, CONFIGURATION_TOPIC, CURRENT_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC
+from ..events import CLOSED_TOPIC, CONFIGURATION_TOPIC, CURRENT_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC
 from ..node.node import RaftNode
 from ..transport.peers import Peers
 from .examination import TICK_MS, Examination, Processor
@@ -291,9 +291,9 @@ class Monitor:
 
     def _on_verdict(self) -> None:
         verdict = self._verdict
+        stuck_reason = verdict.sick[self._id].problem if self._id in verdict.stuck else ""
         for replica in self._replicas:
-            replica.core.avoid(verdict.avoided)
-            replica.stuck_reason = verdict.sick[self._id].problem if self._id in verdict.stuck else ""
+            replica.on_verdict(verdict.avoided, stuck_reason)
         before, self._logged = self._logged, {name: each.cause for name, each in verdict.sick.items()}
         for name, each in verdict.sick.items():
             if before.get(name) != each.cause:

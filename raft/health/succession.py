@@ -12,7 +12,6 @@ from mufakat_server.common.telemetry.logs import get_logger
 
 from ..core.quorum import is_quorum
 from ..core.types import NO_NODE, NodeId
-from ..group.leadership import responsive_successors
 from ..node.node import RaftNode
 from .figures import RECURRING_SECONDS, WINDOW_SECONDS, Figures
 from .forecast import Forecast, Latencies
@@ -71,7 +70,8 @@ class Succession:
         A stuck leader serves nobody, so any successor is better."""
         is_stuck, healthy = "stuck_disk" in causes, self._healthy(figures)
         for replica in self._replicas:
-            group, candidates = replica.group, [each for each in responsive_successors(replica) if each in healthy]
+            group = replica.group
+            candidates = [each for each in replica.leadership.responsive_successors() if each in healthy]
             if not is_quorum(candidates, replica.configuration.voters):
                 continue
             forecast = Forecast(self._id, replica.configuration, figures)
@@ -96,7 +96,7 @@ class Succession:
                 self._watch(replica, experiment, figures, now_ms)
             for each in figures.values():
                 to = each.corrections.get(replica.group)
-                if to and to in responsive_successors(replica) and self._transfer(replica, to, now_ms):
+                if to and to in replica.leadership.responsive_successors() and self._transfer(replica, to, now_ms):
                     logger.warning("a transfer has harmed a member, and is corrected", group=replica.group, to=to)
 
     def _watch(
@@ -122,7 +122,7 @@ class Succession:
         return {name for name, each in figures.items() if each.is_serving} - self._verdict.avoided
 
     def _transfer(self, replica: RaftNode, to: NodeId, now_ms: int) -> bool:
-        if now_ms < self._retry_ms.get(replica.group, 0) or not replica.transfer_leadership(to):
+        if now_ms < self._retry_ms.get(replica.group, 0) or not replica.leadership.maybe_start(to):
             return False
         self._retry_ms[replica.group] = now_ms + RETRY_MS
         return True

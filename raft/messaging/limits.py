@@ -14,7 +14,6 @@ No message may have more overhead than the constants below allow. tests/raft/nod
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
 from ..core.config import CoreConfig
-from ..snapshots.transfer import CHUNK_BYTES
 from .peer_messages import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX
 
 #: Maximum size of a message's fixed fields (numbers and two node ids), without entries, commands or index lists.
@@ -32,6 +31,8 @@ COMMAND_BYTES_MAX = MESSAGE_BYTES_MAX - (64 << 10)
 #: frames, so on a slow link a large frame delays all its messages and their replies.
 FRAME_BYTES_MAX = 256 << 10
 FRAME_MESSAGES_MAX = 256
+#: A snapshot file is sent in chunks of this size.
+CHUNK_BYTES = 256 << 10
 
 
 def check_limits(config: CoreConfig) -> None:

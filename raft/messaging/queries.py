@@ -10,9 +10,9 @@ and safety must never depend on it.
 
 from collections.abc import Callable
 
+from ..core.raft import RaftCore
 from ..core.types import NO_NODE, NodeId, Role
-from ..group.versions import Versions
-from ..node_view import NodeView
+from ..runtime.condition import Condition
 from .peer_messages import Beacon, Transport
 
 #: A node that supports this log version can decode beacons. An older node would discard their whole frame.
@@ -20,21 +20,27 @@ BEACONS_SINCE = 9
 
 
 class Queries:
-    """Implements `raft.replica.ServicePeers`, and passes the queries of peers to the service."""
+    """Implements `raft.capabilities.ServicePeers`, and passes the queries of peers to the service."""
 
     def __init__(
-        self, node: NodeView, transport: Transport, versions: Versions, send: Callable[[Beacon], bool]
+        self,
+        core: RaftCore,
+        condition: Condition,
+        transport: Transport,
+        send: Callable[[Beacon], bool],
+        answer: Callable[[bytes], bytes],
     ) -> None:
         self._send = send
-        self._versions = versions
-        self._node = node
+        self._answer = answer
+        self._core = core
+        self._condition = condition
         self._transport = transport
         self._probes: dict[bytes, Callable[[], bytes]] = {b"": lambda: b""}
         self._beacons: dict[bytes, Callable[[NodeId, bytes], None]] = {}
 
     async def ask_leader(self, question: bytes) -> bytes:
-        leader = self._node.core.state.leader
-        if leader == self._node.id:
+        leader = self._core.state.leader
+        if leader == self._core.id:
             return self.answer_here(question)
         if leader == NO_NODE:
             return b""
@@ -53,15 +59,15 @@ class Queries:
         return self._transport.is_connected(peer)
 
     def is_old(self, peer: NodeId) -> bool:
-        version = self._versions.reported(peer)
+        version = self._transport.known_by(peer)
         return version is not None and version < BEACONS_SINCE
 
     def send_beacon(self, peer: NodeId, question: bytes, body: bytes) -> bool:
-        is_readable = self._node.admitted and (self._versions.reported(peer) or 0) >= BEACONS_SINCE
-        return is_readable and self._transport.send(Beacon(self._node.id, peer, question, body))
+        is_readable = self._condition.admitted and (self._transport.known_by(peer) or 0) >= BEACONS_SINCE
+        return is_readable and self._transport.send(Beacon(self._core.id, peer, question, body))
 
     def send_in_turn(self, peer: NodeId, question: bytes, body: bytes) -> bool:
-        return self._send(Beacon(self._node.id, peer, question, body))
+        return self._send(Beacon(self._core.id, peer, question, body))
 
     def answer_probes(self, question: bytes, handler: Callable[[], bytes]) -> None:
         self._probes[question] = handler
@@ -77,5 +83,4 @@ class Queries:
         """Handles a query at this node. Any node answers a probe. For other queries, only the leader has a reply."""
         if question in self._probes:
             return self._probes[question]()
-        answer = self._node.service.answer
-        return answer(question) if answer is not None and self._node.core.state.role is Role.LEADER else b""
+        return self._answer(question) if self._core.state.role is Role.LEADER else b""

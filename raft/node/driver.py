@@ -16,7 +16,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any, Generic
+from typing import Generic
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
@@ -27,13 +27,15 @@ from ..core.raft import RaftCore
 from ..core.ready import EMPTY_READY, Persist, Ready
 from ..core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
 from ..errors import NoQuorum, RaftError
-from ..hooks import OPENING_TOPIC, RESTORED_TOPIC, TIMEOUTS_TOPIC, ServiceHooks, Timing, Withheld
+from ..events import OPENING_TOPIC, RESTORED_TOPIC, TIMEOUTS_TOPIC, Body, Topic
+from ..hooks import ServiceHooks, Timing, Withheld
 from ..messaging.peer_messages import Forward, ForwardReply, PeerMessage
 from ..requests.deadlines import Deadlines
 from ..requests.proposals import Proposals
 from ..requests.read_index import ReadIndexClient
 from ..requests.withheld_responses import Publisher, ReleaseWaits
 from ..runtime.applier import Applier
+from ..runtime.condition import Condition
 from ..state_machine import StateMachineT
 
 #: A turn stops applying entries after this many work units, of about 10 us each. The last entry may exceed the
@@ -48,8 +50,6 @@ class Driver(ABC, Generic[StateMachineT]):
     `random` picks the initial ids of forwarded batches and ReadIndex requests. The core has its own generator.
     """
 
-    #: True after a start, until the state machine has loaded the snapshot and the entries from the disk.
-    is_loading = False
     # The constructor of a subclass must set these two, because their owners need the replica. They have no defaults.
     service: ServiceHooks
     #: Called after entries were applied, because the log may now exceed the snapshot thresholds.
@@ -66,6 +66,7 @@ class Driver(ABC, Generic[StateMachineT]):
         self.id: NodeId = core.config.id
         self.core = core
         self.machine = machine
+        self.condition = Condition()
         self.applier = Applier(machine, timing, start=core.log.snapshot)
         self.proposals = Proposals(core, self.send, machine.join, random)
         self.reads = ReadIndexClient(clock_ms, random)
@@ -200,7 +201,7 @@ class Driver(ABC, Generic[StateMachineT]):
             self._to_apply.popleft()
         self.wake()
 
-    def subscribe(self, topic: str, callback: Callable[[Any], None]) -> Callable[[], None]:
+    def subscribe(self, topic: Topic[Body], callback: Callable[[Body], None]) -> Callable[[], None]:
         return self.applier.subscribe(topic, callback)
 
     def add_turn_hook(self, hook: Callable[[int], None]) -> None:
@@ -291,7 +292,7 @@ class Driver(ABC, Generic[StateMachineT]):
         """Applies committed entries up to the turn's work limit. Returns True if any entry was applied."""
         if self._awaiting_snapshot is not None:
             return False
-        if self.is_loading and self.core.state.leader == NO_NODE:
+        if self.condition.is_loading and self.core.state.leader == NO_NODE:
             # Let the election finish first. Without a leader, no client can be served anyway.
             return False
         applied_before = self.applier.applied_index

@@ -17,42 +17,44 @@ from typing import Any, Self
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
+from ..admission.joining import JoinResponder
 from ..admission.trust import reported_group_id
 from ..config import NodeConfig
 from ..core import leases
 from ..core.admission_state import AdmissionState
 from ..core.messages import AppendEntriesReply, InstallSnapshot, Message
 from ..core.ready import Persist
-from ..core.types import Configuration, Index, NodeId, Role, Term
-from ..errors import DiskStuck, NoLeader, Overloaded, RaftError, Stopping, StorageFailed, TooLarge
-from ..group.leadership import hand_over, leave_to_another, transfer
+from ..core.types import Configuration, Index, NodeId, Role, SnapshotMeta, Term
+from ..errors import NoLeader, Overloaded, RaftError, Stopping, StorageFailed, TooLarge
+from ..events import CLOSED_TOPIC, CONFIGURATION_TOPIC, ENDED_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC
+from ..group.leadership import Leadership
 from ..group.membership import Membership
 from ..group.versions import Versions
-from ..hooks import (
-    CLOSED_TOPIC,
-    CONFIGURATION_TOPIC,
-    ENDED_TOPIC,
-    PAUSED_TOPIC,
-    PEER_LOST_TOPIC,
-    ServiceHooks,
-    Timing,
-)
+from ..hooks import ServiceHooks, Timing
 from ..messaging.limits import COMMAND_BYTES_MAX, check_limits
 from ..messaging.peer_messages import Beacon, PeerMessage, Transport
 from ..messaging.post_replies import Posts
 from ..messaging.queries import Queries
+from ..messaging.reach import Reach
 from ..payload_refs import Listed
+from ..payloads.copying import PayloadCopy
+from ..payloads.keeper import PayloadKeeper
+from ..payloads.reading import PayloadReader
+from ..payloads.verifying import PayloadVerifier
 from ..reporting.election_history import ElectionRecords
 from ..reporting.state_log import StateLog
-from ..reporting.status import NodeStatus, why_no_leader
+from ..reporting.status import NodeStatus, StatusReporter
 from ..requests.appending import Appender
 from ..requests.flow_control import SMALL_BYTES_MAX, LargeCommands
 from ..requests.proposals import Proposal
 from ..requests.startup_read import StartupRead
 from ..runtime.alarm import LATE_MS, STALL_MS, WAKE_MS, Alarm
+from ..runtime.condition import DISK_FULL
+from ..runtime.disk_tasks import DiskTasks
 from ..runtime.pulse import Pulse
 from ..snapshots.loading import Loading, recovered_core
 from ..snapshots.snapshotter import Snapshotter
+from ..snapshots.transfer import SnapshotReceiving, SnapshotSending
 from ..state_machine import VERSION_0, StateMachineT
 from ..storage import Recovered, Storage
 from ..storage.disk_limits import DiskLimits, DiskUsage
@@ -64,12 +66,12 @@ DRAIN_SECONDS_MAX = 1.0
 #: While this many disk operations are queued, the node drops messages that only wait for earlier writes, such as
 #: replies to heartbeats. A message that needs a new write, such as a vote, is kept.
 DISK_WAITING_MAX = 1_000
-_DISK_FULL = "this node's disk is full; use another node, or free some space"
 _BARRIER = Persist(hard_state=None, entries=())
 
 
 class RaftNode(Driver[StateMachineT]):
-    """One replica of a group, which implements `raft.replica.RaftReplica`. Call `start` inside a running event loop.
+    """One replica of a group, which implements `raft.capabilities.FullReplica`. Call `start` inside a running event
+    loop.
 
     Args:
         machine: an empty state machine. The node restores it from the newest snapshot in `storage`, and already
@@ -80,7 +82,6 @@ class RaftNode(Driver[StateMachineT]):
         admission: the ids of the data directory and the group. Without it, the group detects no wiped disk.
     """
 
-    is_current = False
     #: True if the transport has messages from this turn that were not flushed yet.
     _has_sent = False
 
@@ -108,23 +109,15 @@ class RaftNode(Driver[StateMachineT]):
         self.group = config.group
         self.deadlines.limit_ms = config.request_timeout_limit_ms
         self.now_ms = clock_ms
-        self.disk, self.disk_limits = disk, DiskLimits()
+        self.disk = disk
         self._transport = transport
         self._on_fatal = on_fatal
         self._timing = timing
         self._loop = asyncio.get_running_loop()
-        self.versions, self.pulse = Versions(self, transport.known_by), Pulse()
-        self.snapshotter = Snapshotter(self, storage, transport)
-        self.maybe_take_snapshot, self.payloads = self.snapshotter.maybe_take, self.snapshotter.reader
-        self.membership = Membership(self, transport)
-        self.peers = Queries(self, transport, self.versions, self.send)
-        self.leader_log = Appender(core, self.proposals, self.wake, config.request_timeout_ms)
-        self.loading = Loading(self, recovered)
-        self._startup_read = StartupRead(self)
-        self.admitted = admitted
-        #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by
-        #: `raft.admission.joining`.
-        self.not_ready_reason = ""
+        self.condition.admitted = admitted
+        self._create_parts(storage, recovered.snapshot)
+        if recovered.snapshot is not None:
+            self.expect(recovered.snapshot)
         self._configuration = self.core.configuration
         self._messages: list[PeerMessage] = []
         self._durable: list[tuple[Persist, tuple[PeerMessage, ...]]] = []
@@ -139,17 +132,78 @@ class RaftNode(Driver[StateMachineT]):
         self._wake_ms = min(WAKE_MS, config.core.election_timeout_min_ms // 4)
         #: The last computed time until which this node may serve cached values. Reset to 0 whenever it could change.
         self._serves_until_ms = 0
-        self.started_ms = clock_ms()
-        self.closed: RaftError | None = None
         self._stop_hooks: list[Callable[[], Awaitable[None]]] = []
         self._is_draining = False
-        #: True while the node lacks disk space for its log, and while a write waits for that space.
-        self.is_disk_full = self._is_write_blocked = False
-        #: The verdict of `raft.health` while this node's disk is stuck; otherwise empty.
-        self.stuck_reason = ""
-        self.elections, self._state_log = ElectionRecords(self.core), StateLog(self)
+        #: True while a write waits for disk space.
+        self._is_write_blocked = False
         self._large_commands = LargeCommands(config.proposals_bytes_max)
         self._use(attach(self))
+
+    def _create_parts(self, storage: Storage, snapshot: SnapshotMeta | None) -> None:
+        """No part knows the node. Each one gets the earlier parts and the callbacks that it uses."""
+        config, core, condition, machine, applier = self.config, self.core, self.condition, self.machine, self.applier
+        transport, wake = self._transport, self.wake
+        self.pulse = Pulse()
+        self.reach = reach = Reach(core, transport)
+        self.peers = Queries(core, condition, transport, self.send, self._answer)
+        self.leader_log = Appender(core, self.proposals, wake, config.request_timeout_ms)
+
+        self.versions = versions = Versions(core, machine, applier, wake, transport.known_by)
+        self.leadership = Leadership(config, core, condition, transport, reach, wake, self.why_no_leader)
+        self.membership = Membership(config, core, condition, transport, versions, self.leadership, self.now_ms, wake)
+        self.join_responder = JoinResponder(config, core, machine, versions, self.membership)
+
+        self._disk_tasks = DiskTasks(self.fail)
+        self.snapshotter: Snapshotter = self._create_snapshotter(storage)
+        self.maybe_take_snapshot, self.payloads = self.snapshotter.maybe_take, self.snapshotter.reader
+        self.loading = Loading(core, condition, machine, applier, self.snapshotter, snapshot)
+        self._startup_read = StartupRead(core, condition, applier, self.reads, versions, wake)
+
+        self.elections = ElectionRecords(core)
+        self._state_log = StateLog(self.group, core, condition, reach)
+        self._reporter = StatusReporter(
+            self.group,
+            core,
+            condition,
+            applier,
+            self.disk,
+            reach,
+            self.proposals,
+            self.reads,
+            self.snapshotter,
+            self.loading,
+        )
+
+    def _create_snapshotter(self, storage: Storage) -> Snapshotter:
+        config, core, condition, machine, applier = self.config, self.core, self.condition, self.machine, self.applier
+        group, transport, wake = self.group, self._transport, self.wake
+        disk, files, tasks = self.disk, storage.payloads, self._disk_tasks
+        keeper = PayloadKeeper(config, core, condition, machine, applier, disk, files, tasks)
+        reader = PayloadReader(group, condition, machine, disk, transport, self.reach, tasks, files)
+        new_copy = partial(PayloadCopy, core, condition, applier, self.pulse, disk, files, reader, tasks, wake)
+
+        def is_busy() -> bool:
+            return self.snapshotter.taking or self.snapshotter.restoring is not None
+
+        return Snapshotter(
+            config=config,
+            core=core,
+            condition=condition,
+            machine=machine,
+            applier=applier,
+            proposals=self.proposals,
+            disk=disk,
+            storage=storage,
+            tasks=tasks,
+            wake=wake,
+            on_restored=self.on_restored,
+            pulse=self.pulse,
+            keeper=keeper,
+            reader=reader,
+            verifier=PayloadVerifier(group, core, disk, files, keeper, tasks),
+            sending=SnapshotSending(group, core, disk, storage, transport, keeper, wake, self.receive, self.fail),
+            receiving=SnapshotReceiving(config, core, condition, disk, storage, keeper, self.call, new_copy, is_busy),
+        )
 
     def _use(self, service: ServiceHooks) -> None:
         self.service = service
@@ -157,7 +211,10 @@ class RaftNode(Driver[StateMachineT]):
         if service.opening is not None:
             self.core.open_terms_late(service.opening.stop_ms_min)
 
-    # Methods for the service, which `RaftReplica` documents
+    def _answer(self, question: bytes) -> bytes:
+        return b"" if self.service.answer is None else self.service.answer(question)
+
+    # Methods for the service, which `raft.replica` and `raft.capabilities` document
 
     def propose(
         self,
@@ -185,11 +242,11 @@ class RaftNode(Driver[StateMachineT]):
         now_ms, config, future = self.now_ms(), self.config, self._loop.create_future()
         waiting_bytes = self.proposals.memory_bytes
         too_much = waiting_bytes and waiting_bytes + size > config.proposals_bytes_max
-        if self.closed is not None and not (is_cleanup and self._is_draining):
-            future.set_exception(self.closed)
-        elif self.is_disk_full or (self.stuck_reason and not is_cleanup):
+        if self.condition.closed is not None and not (is_cleanup and self._is_draining):
+            future.set_exception(self.condition.closed)
+        elif self.condition.is_disk_full or (self.condition.stuck_reason and not is_cleanup):
             # A stuck node may never see the result of a command. A cleanup needs none, and the others commit it.
-            future.set_exception(self._disk_error())
+            future.set_exception(self.condition.disk_error())
         elif size > COMMAND_BYTES_MAX:
             future.set_exception(TooLarge(f"the command has {size} bytes; send at most {COMMAND_BYTES_MAX}"))
         elif too_much or self.proposals.count >= config.proposals_max:
@@ -215,12 +272,9 @@ class RaftNode(Driver[StateMachineT]):
         return result
 
     def why_no_writes(self) -> RaftError | None:
-        return self.closed or (self._disk_error() if self.is_disk_full or self.stuck_reason else None)
-
-    def _disk_error(self) -> StorageFailed:
-        if self.is_disk_full:
-            return StorageFailed(_DISK_FULL)
-        return DiskStuck(f"node {self.stuck_reason}; use another node")
+        condition = self.condition
+        has_disk_fault = condition.is_disk_full or condition.stuck_reason
+        return condition.closed or (condition.disk_error() if has_disk_fault else None)
 
     def request_snapshot(self, *, drop_log: bool = False) -> None:
         self.snapshotter.is_requested = True
@@ -234,7 +288,7 @@ class RaftNode(Driver[StateMachineT]):
         return self.snapshotter.disk_usage()
 
     def limit_disk(self, limits: DiskLimits) -> None:
-        before, self.disk_limits = self.disk_limits, limits
+        before, self.condition.disk_limits = self.condition.disk_limits, limits
         if self.core.append_bytes_left == 0:
             self.wake()
         self.core.limit_appends(limits.append_bytes)
@@ -242,17 +296,17 @@ class RaftNode(Driver[StateMachineT]):
             self.disk_full(self._is_write_blocked)
 
     def leave_leadership(self, avoided: Container[NodeId]) -> None:
-        leave_to_another(self, avoided)
+        self.leadership.leave_to_another(avoided)
 
     def is_rebuilding(self) -> bool:
         return self.snapshotter.restoring is not None
 
     async def read_index(self, deadline_ms: int = 0) -> Index:
-        if self.closed is not None:
-            raise self.closed
-        if self.stuck_reason and self.core.heard_commit_index > self.core.log.last_index:
+        if self.condition.closed is not None:
+            raise self.condition.closed
+        if self.condition.stuck_reason and self.core.heard_commit_index > self.core.log.last_index:
             # The leader's window for this node is full, so the read would only time out.
-            raise self._disk_error()
+            raise self.condition.disk_error()
         if self.reads.count >= self.config.core.reads_waiting_max:
             raise Overloaded("this node has too many pending reads; retry later")
         future: asyncio.Future[Index] = self._loop.create_future()
@@ -295,7 +349,15 @@ class RaftNode(Driver[StateMachineT]):
         return self.core.estimated_time_ms(self.now_ms())
 
     def status(self) -> NodeStatus:
-        return NodeStatus.of(self, self.now_ms())
+        return self._reporter.status(self.now_ms(), self.stalls)
+
+    @property
+    def closed(self) -> RaftError | None:
+        return self.condition.closed
+
+    @property
+    def is_current(self) -> bool:
+        return self.condition.is_current
 
     @property
     def leads(self) -> bool:
@@ -318,12 +380,10 @@ class RaftNode(Driver[StateMachineT]):
         return index >= log.snapshot.index and log.term_at(index) == self.core.state.term
 
     def silence_ms(self, member: NodeId) -> int | None:
-        progress = self.core.progress.get(member)
-        return None if progress is None else self.core.timeouts.awake_ms(progress.acked_sent_ms, self.core.now_ms)
+        return self.reach.silence_ms(member)
 
     def connected_peers(self) -> tuple[NodeId, ...]:
-        peers = (peer for peer in self.core.configuration.members if peer != self.id)
-        return tuple(peer for peer in peers if self._transport.is_connected(peer))
+        return self.reach.connected_peers()
 
     def on_stop(self, hook: Callable[[], Awaitable[None]]) -> None:
         self._stop_hooks.append(hook)
@@ -338,11 +398,7 @@ class RaftNode(Driver[StateMachineT]):
     def wait_until(self, holds: Callable[[], object]) -> Awaitable[None]:
         return self.pulse.wait_until(holds)
 
-    # Methods for the transport and for the node's parts
-
-    @property
-    def is_member(self) -> bool:
-        return self.id in self.core.configuration.members
+    # Methods for the host, the transport and the health monitor
 
     @property
     def group_id(self) -> str:
@@ -368,6 +424,11 @@ class RaftNode(Driver[StateMachineT]):
         self.applier.announce(PEER_LOST_TOPIC, peer)
         self.wake()
 
+    def on_verdict(self, avoided: frozenset[NodeId], stuck_reason: str) -> None:
+        """Reports the sick members. `stuck_reason` is empty unless this node's disk is stuck."""
+        self.core.avoid(avoided)
+        self.condition.stuck_reason = stuck_reason
+
     def is_known_to_hold(self, peer: NodeId, index: Index) -> bool:
         """Returns True if this node is the leader and the match index of `peer` is at least `index`."""
         progress = self.core.progress.get(peer)
@@ -385,16 +446,16 @@ class RaftNode(Driver[StateMachineT]):
     async def stop(self, handover_s: float = 1.0) -> None:
         """Rejects new requests, waits for pending commands, transfers leadership and closes the disk. Requests that
         are still pending by then fail."""
-        if self.closed is None:
+        if self.condition.closed is None:
             self._is_draining = True
             self._close(Stopping("this node is stopping; use another node"))
             await self._drain()
             if handover_s and self.core.state.role is Role.LEADER:
-                await hand_over(self, handover_s)
-        assert self.closed is not None
-        self._end(self.closed)
+                await self.leadership.hand_over(handover_s)
+        assert self.condition.closed is not None
+        self._end(self.condition.closed)
         self._alarm.cancel()
-        await self.snapshotter.stop()
+        await self._disk_tasks.stop()
         await self.disk.close()
 
     async def _drain(self) -> None:
@@ -416,31 +477,19 @@ class RaftNode(Driver[StateMachineT]):
         self.core.admit(term, vote, self.now_ms())
         # Omit `vote` from the election history. It only stops this node from voting in `term`.
         self.elections = ElectionRecords(self.core)
-        self.admitted = True
+        self.condition.admitted = True
         self.wake()
-
-    def propose_configuration(self, configuration: Configuration) -> Index:
-        self.wake()
-        return self.core.propose_configuration(configuration, self.core.now_ms)
-
-    async def move_leadership(self, to: NodeId) -> tuple[NodeId, NodeId]:
-        return await transfer(self, self._transport, to)
-
-    def transfer_leadership(self, to: NodeId) -> bool:
-        """Starts a leadership transfer to `to`. Returns False if that is not possible now."""
-        self.wake()
-        return self.core.transfer_leadership(to, self.core.now_ms)
 
     def disk_full(self, full: bool) -> None:
         """Records whether a write waits for disk space. A leader with a full disk steps down."""
-        self._is_write_blocked, self.is_disk_full = full, full or self.disk_limits.is_exhausted
-        if self.is_disk_full:
+        self._is_write_blocked, self.condition.is_disk_full = full, full or self.condition.disk_limits.is_exhausted
+        if self.condition.is_disk_full:
             self.core.step_down(self.core.now_ms)
         self.wake()
 
     def fail(self, error: BaseException) -> None:
         """Stops the replica after a fatal error: fails all pending requests and calls `on_fatal`."""
-        if isinstance(self.closed, StorageFailed):
+        if isinstance(self.condition.closed, StorageFailed):
             return
         failed = StorageFailed("this node's storage failed; use another node")
         self._close(failed)
@@ -448,7 +497,7 @@ class RaftNode(Driver[StateMachineT]):
         self._on_fatal(error)
 
     def _close(self, why: RaftError) -> None:
-        self.closed = why
+        self.condition.closed = why
         self.applier.announce(CLOSED_TOPIC, why)
 
     def _end(self, error: RaftError) -> None:
@@ -488,7 +537,7 @@ class RaftNode(Driver[StateMachineT]):
                 self.pulse.run(now_ms)
                 # A listener may have queued a beacon.
                 self._has_sent = True
-            if not self.admitted:
+            if not self.condition.admitted:
                 # The core gets no input before the node is admitted, but requests must still time out.
                 self.expire(now_ms)
                 self._alarm.set(now_ms + self._wake_ms, now_ms)
@@ -504,9 +553,9 @@ class RaftNode(Driver[StateMachineT]):
                 self._transport.flush()
             if self.snapshotter.retains_extra_entries:
                 self.snapshotter.release_log()
-            if self.is_loading:
+            if self.condition.is_loading:
                 self.loading.update()
-            if not self.is_current:
+            if not self.condition.is_current:
                 self._startup_read.advance(now_ms)
             self._set_alarm(now_ms)
             self.elections.observe(now_ms)
@@ -573,8 +622,8 @@ class RaftNode(Driver[StateMachineT]):
             self.wake()
 
     def why_no_leader(self) -> RaftError:
-        why = self.why_loading() or why_no_leader(self)
-        return StorageFailed(_DISK_FULL) if isinstance(why, NoLeader) and self.core.is_log_full else why
+        why = self.why_loading() or self.reach.why_no_leader()
+        return StorageFailed(DISK_FULL) if isinstance(why, NoLeader) and self.core.is_log_full else why
 
     def why_loading(self) -> RaftError | None:
         return self.loading.refusal()

@@ -5,17 +5,21 @@ A missing reply never counts, because the leader may have the only copy.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from ..core.messages import InstallSnapshot
+from ..core.raft import RaftCore
 from ..core.types import NodeId, SnapshotMeta, Term
-from ..node_view import NodeView
 from ..payload_refs import Listed, Manifest, bytes_of, in_groups, listed_in, listed_in_all, page_of
+from ..runtime.applier import Applier
+from ..runtime.condition import Condition
+from ..runtime.disk_tasks import DiskTasks
+from ..runtime.pulse import Pulse
 from ..storage import DiskFull
+from ..storage.disk_queue import DiskQueue
 from ..storage.payloads import Payloads
-from .keeper import StartTask
 from .reading import PayloadReader
 
 
@@ -37,19 +41,29 @@ class PayloadCopy:
 
     def __init__(
         self,
-        node: NodeView,
+        core: RaftCore,
+        condition: Condition,
+        applier: Applier,
+        pulse: Pulse,
+        disk: DiskQueue,
         files: Payloads,
         reader: PayloadReader,
-        start: StartTask,
+        tasks: DiskTasks,
+        wake: Callable[[], None],
         snapshot_id: str,
         meta: SnapshotMeta,
         manifest: Manifest,
         lacking: Lacking,
     ) -> None:
-        self._node = node
+        self._core = core
+        self._condition = condition
+        self._applier = applier
+        self._pulse = pulse
+        self._disk = disk
         self._files = files
         self._reader = reader
-        self._start = start
+        self._tasks = tasks
+        self._wake = wake
         self.snapshot_id = snapshot_id
         self.meta = meta
         self.manifest = manifest
@@ -77,7 +91,7 @@ class PayloadCopy:
             self.left_bytes = 0
             return True
         if self._task is None:
-            self._task = self._start(self._attempt(message.sender), "copy payloads")
+            self._task = self._tasks.start("copy payloads", self._attempt(message.sender))
         task = self._task
         await asyncio.wait((task,), timeout=seconds)
         if not task.done():
@@ -106,9 +120,9 @@ class PayloadCopy:
         done = missing = 0
         try:
             for group in in_groups(listed_in_all(self._lacking), self._files.file_bytes_max):
-                if not await self._node.disk.run_aside(partial(self._node.disk_limits.has_space, self.left_bytes)):
+                if not await self._disk.run_aside(partial(self._condition.disk_limits.has_space, self.left_bytes)):
                     raise DiskFull("the payloads do not fit")
-                lacking = partial(self._node.disk.run_aside, partial(self._files.lacking, group))
+                lacking = partial(self._disk.run_aside, partial(self._files.lacking, group))
                 unreadable = (await self._reader.obtain(await lacking(), sources)).unreadable
                 left = await lacking()
                 done += bytes_of(group) - bytes_of(left)
@@ -126,16 +140,15 @@ class PayloadCopy:
     async def _save_from_log(self, wanted: Sequence[Listed]) -> list[Listed]:
         """Durably writes the wanted payloads that this node's committed entries contain, and returns those that are
         still lacking. The snapshot replaces the log, which may have the last copy. Raises like `Payloads.add`."""
-        node = self._node
         # Only its key identifies a payload, and a payload gets its key when its entry is applied.
-        node.core.snapshot_offered(self.meta)
-        committed = node.core.log.commit_index
-        if node.applier.applied_index < committed:
-            node.wake()
-            await node.pulse.wait_until(lambda: node.applier.applied_index >= committed)
+        self._core.snapshot_offered(self.meta)
+        committed = self._core.log.commit_index
+        if self._applier.applied_index < committed:
+            self._wake()
+            await self._pulse.wait_until(lambda: self._applier.applied_index >= committed)
         left: list[Listed] = []
         for group in in_groups(wanted, self._files.file_bytes_max):
             await self._reader.save_from_state(group)
             # This node's own snapshot may have moved a payload from the state to a file in the meantime.
-            left += await node.disk.run_aside(partial(self._files.lacking, group))
+            left += await self._disk.run_aside(partial(self._files.lacking, group))
         return left

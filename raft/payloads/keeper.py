@@ -4,7 +4,7 @@ All methods run on the event loop. Changes of the files run on the snapshot thre
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -12,11 +12,16 @@ from itertools import islice
 
 from mufakat_server.common.yielding import in_fair_slices
 
+from ..config import NodeConfig
+from ..core.raft import RaftCore
 from ..core.types import Index
-from ..node_view import NodeView
 from ..payload_refs import Manifest, Payload, in_groups
-from ..state_machine import PayloadOwner
+from ..runtime.applier import Applier
+from ..runtime.condition import Condition
+from ..runtime.disk_tasks import DiskTasks
+from ..state_machine import PayloadOwner, StateMachine
 from ..storage import DiskFull
+from ..storage.disk_queue import DiskQueue
 from ..storage.payloads import Payloads
 
 #: A snapshot is due if the state has lost a quarter of the manifest's payload bytes, but at least this many.
@@ -24,9 +29,6 @@ UNUSED_BYTES_MIN = 4 << 20
 #: During a snapshot, the payloads may grow by the interval between snapshots divided by this number. If the snapshot
 #: writes more payloads than that interval, as after an upgrade, their length counts instead.
 OUTRUN_DIVISOR = 3
-
-#: Runs a coroutine as a named task of the node.
-StartTask = Callable[[Coroutine[None, None, None], str], asyncio.Task[None]]
 
 
 class StatePayloads:
@@ -63,10 +65,25 @@ class Hold:
 
 
 class PayloadKeeper:
-    def __init__(self, node: NodeView, files: Payloads, start: StartTask) -> None:
-        self._node = node
+    def __init__(
+        self,
+        config: NodeConfig,
+        core: RaftCore,
+        condition: Condition,
+        machine: StateMachine,
+        applier: Applier,
+        disk: DiskQueue,
+        files: Payloads,
+        tasks: DiskTasks,
+    ) -> None:
+        self._config = config
+        self._core = core
+        self._condition = condition
+        self._machine = machine
+        self._applier = applier
+        self._disk = disk
         self._files = files
-        self._start = start
+        self._tasks = tasks
         self._holds: set[Hold] = set()
         #: The index of the last snapshot received from a leader, and its manifest until that index is committed.
         self._incoming_index: Index = 0
@@ -83,14 +100,14 @@ class PayloadKeeper:
 
     def on_copied(self) -> None:
         """Records that a snapshot has begun."""
-        owner = self._node.machine.payloads
+        owner = self._machine.payloads
         self._copied_bytes = 0 if owner is None else owner.large_bytes
         self._unwritten_bytes = self._copied_bytes - self._files.used_bytes
 
     def is_outrun(self, interval_bytes: int) -> bool:
         """Returns True if so many payloads have arrived during the running snapshot that writers must slow down.
         Otherwise each snapshot could take longer than the previous one, and memory would grow without a bound."""
-        owner = self._node.machine.payloads
+        owner = self._machine.payloads
         allowed = max(interval_bytes, self._unwritten_bytes) // OUTRUN_DIVISOR
         return owner is not None and owner.large_bytes - self._copied_bytes > allowed
 
@@ -98,17 +115,17 @@ class PayloadKeeper:
         """Durably writes the payloads that are only in memory. Raises like `DiskQueue.save_snapshot`."""
         pending = iter(copied.in_memory.values())
         for group in in_groups(((key, ref) for key, ref, _ in copied.in_memory.values()), self._files.file_bytes_max):
-            await self._node.disk.run_aside(partial(self._files.add, [*islice(pending, len(group))]))
+            await self._disk.run_aside(partial(self._files.add, [*islice(pending, len(group))]))
 
     async def on_saved(self, index: Index, copied: StatePayloads) -> None:
         """Frees the memory of the payloads of a snapshot that is durably in effect."""
         if not copied.manifest and not self._files.last_number:
             self._plain_index = index
             return
-        await self._node.disk.run_aside(partial(self._files.use, index, copied.manifest))
+        await self._disk.run_aside(partial(self._files.use, index, copied.manifest))
         self._has_garbage = True
         async for key, ref, _ in in_fair_slices(copied.in_memory.values()):
-            owner = self._node.machine.payloads
+            owner = self._machine.payloads
             if owner is None or self._files.index != index:
                 return  # A snapshot from the leader has replaced this one.
             owner.release(key, ref)
@@ -127,13 +144,13 @@ class PayloadKeeper:
         Committed entries have removed their messages, so no later state needs them."""
         self._given_up_index = max(self._given_up_index, index)
         self.expect(index, manifest)
-        await self._node.disk.run_aside(partial(self._files.keep_only, manifest))
+        await self._disk.run_aside(partial(self._files.keep_only, manifest))
         self._has_garbage = True
 
     @property
     def lacks_payloads(self) -> bool:
         """True while the state may refer to payloads that were given up. A snapshot of it would be incomplete."""
-        return self._node.applier.applied_index < self._given_up_index
+        return self._applier.applied_index < self._given_up_index
 
     @contextmanager
     def hold(self, manifest: Manifest | None = None) -> Iterator[Hold]:
@@ -149,15 +166,15 @@ class PayloadKeeper:
     def wants_snapshot(self, interval_bytes: int) -> bool:
         """Returns True if a snapshot would free much disk space or memory. `interval_bytes` is the log that is due
         between two snapshots. It grows with their cost, and so do the thresholds here."""
-        owner, listed = self._node.machine.payloads, self._files.used_bytes
+        owner, listed = self._machine.payloads, self._files.used_bytes
         if owner is None:
             return False
-        change, growth = owner.large_bytes - listed, max(0, interval_bytes - self._node.config.snapshot_bytes)
+        change, growth = owner.large_bytes - listed, max(0, interval_bytes - self._config.snapshot_bytes)
         return -change >= max(UNUSED_BYTES_MIN + growth, listed // 4) or change >= interval_bytes
 
     def maybe_free(self) -> None:
         """Starts to free disk space, if there may be any to free. Do not call it while a snapshot is being taken."""
-        if self._incoming and self._incoming_index <= self._node.core.log.commit_index:
+        if self._incoming and self._incoming_index <= self._core.log.commit_index:
             self._incoming, self._has_garbage = (), True
         if not self._has_garbage or not self._files.last_number or not self._may_free():
             return
@@ -165,20 +182,20 @@ class PayloadKeeper:
         if self._freeing is not None:
             self._freeing.cancel()
         # Queue this now, before the next snapshot adds files that no manifest lists yet.
-        settled = self._node.disk.run_aside(self._files.settle)
-        self._freeing = self._start(self._free(settled), "free payload files")
+        settled = self._disk.run_aside(self._files.settle)
+        self._freeing = self._tasks.start("free payload files", self._free(settled))
 
     def _may_free(self) -> bool:
         # A node that has just started may have the files of an interrupted copy, which the leader will resume.
-        if not self._node.is_current and not self._incoming_index:
+        if not self._condition.is_current and not self._incoming_index:
             return False
         return self._is_manifest_current() and all(hold.manifest is not None for hold in self._holds)
 
     def _is_manifest_current(self) -> bool:
-        return self._node.core.log.snapshot.index in (self._files.index, self._plain_index)
+        return self._core.log.snapshot.index in (self._files.index, self._plain_index)
 
     async def _free(self, settled: asyncio.Future[None]) -> None:
-        disk = self._node.disk
+        disk = self._disk
         await settled
         # A message may have been removed before the snapshot, while the read of its payload is still queued.
         await disk.run_read(lambda: None)

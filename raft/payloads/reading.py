@@ -15,13 +15,15 @@ from mufakat_server.common.yielding import in_slices
 from ..core.types import NO_NODE, NodeId
 from ..errors import Overloaded, Stopping
 from ..messaging.peer_messages import FETCH_BYTES_MAX, Transport
-from ..node_view import NodeView
+from ..messaging.reach import Reach
 from ..payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all, ref_of
+from ..runtime.condition import Condition
+from ..runtime.disk_tasks import DiskTasks
+from ..state_machine import StateMachine
 from ..storage import DiskFull, payloads
-from ..storage.disk_queue import DiskClosed
+from ..storage.disk_queue import DiskClosed, DiskQueue
 from ..storage.errors import OutOfResources
 from ..storage.payloads import Payloads
-from .keeper import StartTask
 
 #: Pause between two attempts to restore the damaged payloads.
 RESTORE_PAUSE_SECONDS = 5.0
@@ -73,11 +75,25 @@ class Sources:
 
 
 class PayloadReader:
-    def __init__(self, node: NodeView, files: Payloads, transport: Transport, start: StartTask) -> None:
-        self._node = node
-        self.files = files
+    def __init__(
+        self,
+        group: str,
+        condition: Condition,
+        machine: StateMachine,
+        disk: DiskQueue,
+        transport: Transport,
+        reach: Reach,
+        tasks: DiskTasks,
+        files: Payloads,
+    ) -> None:
+        self._group = group
+        self._condition = condition
+        self._machine = machine
+        self._disk = disk
         self._transport = transport
-        self._start = start
+        self._reach = reach
+        self._tasks = tasks
+        self.files = files
         self._restoring: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
         self._damaged = 0
@@ -127,31 +143,31 @@ class PayloadReader:
         return [found.get(key) for key, _ in listed]
 
     def _in_memory(self, listed: Iterable[Listed]) -> dict[int, bytes]:
-        owner = self._node.machine.payloads
+        owner = self._machine.payloads
         return {} if owner is None else {key: data for key, _ in listed if type(data := owner.get(key)) is bytes}
 
     def _begin_read(self, listed: Sequence[Listed], *, is_strict: bool = False) -> asyncio.Future[dict[int, bytes]]:
-        return self._node.disk.run_read(partial(self.files.read, listed, is_strict=is_strict))
+        return self._disk.run_read(partial(self.files.read, listed, is_strict=is_strict))
 
     async def _end_read(self, reading: Awaitable[dict[int, bytes]], listed: Sequence[Listed]) -> dict[int, bytes]:
         try:
             found = await reading
         except (DiskClosed, OSError):
-            raise self._node.closed or Stopping("this node is stopping; use another node") from None
+            raise self._condition.closed or Stopping("this node is stopping; use another node") from None
         if len(found) < len(listed):
-            self._start(self._record([each for each in listed if each[0] not in found]), "check payloads")
+            self._tasks.start("check payloads", self._record([each for each in listed if each[0] not in found]))
         return found
 
     async def _record(self, unread: Sequence[Listed]) -> None:
-        await self._node.disk.run_aside(partial(self.files.check, unread))
+        await self._disk.run_aside(partial(self.files.check, unread))
 
     async def _fetch_for_client(self, listed: Sequence[Listed]) -> dict[int, bytes]:
-        sources = Sources(self._transport, self._node.connected_peers(), CLIENT_FETCH_SECONDS)
+        sources = Sources(self._transport, self._reach.connected_peers(), CLIENT_FETCH_SECONDS)
         return (await sources.fetch(listed)).found
 
     def sources(self, leader: NodeId = NO_NODE) -> Sources:
         """Returns the connected members, after `leader` if there is one."""
-        others = [peer for peer in self._node.connected_peers() if peer != leader]
+        others = [peer for peer in self._reach.connected_peers() if peer != leader]
         return Sources(self._transport, others if leader == NO_NODE else [leader, *others])
 
     async def obtain(self, listed: Sequence[Listed], sources: Sources) -> Fetched:
@@ -169,7 +185,7 @@ class PayloadReader:
 
     async def _save(self, listed: Sequence[Listed], found: dict[int, bytes]) -> None:
         obtained = [Payload(key, ref, found[key]) for key, ref in listed if key in found]
-        await self._node.disk.run_aside(partial(self.files.add, obtained))
+        await self._disk.run_aside(partial(self.files.add, obtained))
 
     # Damage
 
@@ -184,8 +200,12 @@ class PayloadReader:
     def maybe_restore(self) -> None:
         """Starts an attempt to restore the damaged payloads, unless there are none or an attempt was recent."""
         # While the log is replayed, the state still has messages that later entries remove.
-        if self.files.damaged and not self._node.is_loading and (self._restoring is None or self._restoring.done()):
-            self._restoring = self._start(self._restore_and_pause(), "restore payloads")
+        if (
+            self.files.damaged
+            and not self._condition.is_loading
+            and (self._restoring is None or self._restoring.done())
+        ):
+            self._restoring = self._tasks.start("restore payloads", self._restore_and_pause())
 
     async def _restore_and_pause(self) -> None:
         await self.restore()
@@ -194,23 +214,23 @@ class PayloadReader:
     async def restore(self) -> None:
         """Replaces the damaged payloads with the copies of peers, and updates `damaged`. Raises DiskClosed."""
         async with self._lock:
-            node, before, restored = self._node, self._damaged, self.restored
+            before, restored = self._damaged, self.restored
             needed, sources = await self._needed(), self.sources()
             if len(needed) > before:
-                logger.error("payloads are damaged", group=node.group, count=len(needed), first_key=needed[0][0])
+                logger.error("payloads are damaged", group=self._group, count=len(needed), first_key=needed[0][0])
             with suppress(DiskFull):
                 for group in in_groups(needed, payloads.FILE_BYTES):
                     # The cause may have been temporary, such as a lack of file descriptors.
-                    intact = await node.disk.run_aside(partial(self.files.check, group))
+                    intact = await self._disk.run_aside(partial(self.files.check, group))
                     wanted = [each for each in group if each[0] not in intact]
                     self.restored += len((await self.obtain(wanted, sources)).found)
             await self._needed()
             if self.restored > restored:
-                logger.warning("payloads were restored from peers", group=node.group, count=self.restored - restored)
+                logger.warning("payloads were restored from peers", group=self._group, count=self.restored - restored)
 
     async def _needed(self) -> list[Listed]:
         """Returns the damaged payloads that the state still has, and updates `damaged` and `wants_snapshot`."""
-        damaged, owner = self.files.damaged.copy(), self._node.machine.payloads
+        damaged, owner = self.files.damaged.copy(), self._machine.payloads
         if owner is None:
             return []  # A snapshot is replacing the state, so it is unknown which payloads are needed.
         needed = [each async for each in in_slices(damaged.items()) if owner.get(each[0]) is not None]

@@ -12,12 +12,14 @@ from typing import NamedTuple
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from ..node_view import NodeView
+from ..core.raft import RaftCore
 from ..payload_refs import Listed, bytes_of, in_groups
+from ..runtime.disk_tasks import DiskTasks
 from ..storage import DiskFull
+from ..storage.disk_queue import DiskQueue
 from ..storage.errors import OutOfResources
 from ..storage.payloads import Payloads
-from .keeper import PayloadKeeper, StartTask
+from .keeper import PayloadKeeper
 
 #: One step reads at most this many bytes of payloads, or one larger payload. Snapshots wait for a running step.
 STEP_BYTES_MAX = 1 << 20
@@ -59,32 +61,35 @@ def _steps(files: Payloads) -> Iterator[_Step]:
 
 
 class PayloadVerifier:
-    def __init__(self, node: NodeView, files: Payloads, keeper: PayloadKeeper, start: StartTask) -> None:
-        self._node = node
+    def __init__(
+        self, group: str, core: RaftCore, disk: DiskQueue, files: Payloads, keeper: PayloadKeeper, tasks: DiskTasks
+    ) -> None:
+        self._group = group
+        self._core = core
+        self._disk = disk
         self._files = files
         self._keeper = keeper
-        self._start = start
+        self._tasks = tasks
         self._steps = _steps(files)
         self._task: asyncio.Task[None] | None = None
         #: The earliest time of the next step.
-        self._due_ms = node.core.now_ms + FIRST_PAUSE_MS
+        self._due_ms = self._core.now_ms + FIRST_PAUSE_MS
         #: The bytes that were read since the node started.
         self.verified_bytes = 0
 
     def on_pulse(self) -> None:
         """Starts the next step if it is due."""
-        if self._files.used_bytes and self._node.core.now_ms >= self._due_ms and self._task is None:
-            self._task = self._start(self._step(), "verify payloads")
+        if self._files.used_bytes and self._core.now_ms >= self._due_ms and self._task is None:
+            self._task = self._tasks.start("verify payloads", self._step())
 
     async def _step(self) -> None:
-        node = self._node
-        step = await node.disk.run_aside(partial(next, self._steps, None))
+        step = await self._disk.run_aside(partial(next, self._steps, None))
         self._task = None
         if step is None:
-            self._steps, self._due_ms = _steps(self._files), node.core.now_ms + PASS_PAUSE_MS
+            self._steps, self._due_ms = _steps(self._files), self._core.now_ms + PASS_PAUSE_MS
             return
         self.verified_bytes += step.read_bytes
-        self._due_ms = node.core.now_ms + 1000 * step.read_bytes // BYTES_PER_SECOND_MAX
+        self._due_ms = self._core.now_ms + 1000 * step.read_bytes // BYTES_PER_SECOND_MAX
         if step.replaced:
-            logger.warning("a payload file with a damaged index was replaced", group=node.group, file=step.replaced)
+            logger.warning("a payload file with a damaged index was replaced", group=self._group, file=step.replaced)
             self._keeper.on_garbage()

@@ -1,7 +1,9 @@
-"""Defines the callbacks through which the `raft` package reports metrics of the connections to peers."""
+"""Reports the metrics of the connections to peers."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+
+from mufakat_server.common.telemetry.metrics import RPC_OPERATIONS, Metrics
 
 from ..core.types import NodeId
 
@@ -23,3 +25,24 @@ class Observers:
 
 
 UNOBSERVED = Observers()
+
+
+def link_observers(metrics: Metrics) -> Observers:
+    """Returns callbacks that record the RPC latency, round trips and dropped messages of peer links."""
+    rpc = {op: metrics.rpc_latency_seconds.labels(op).observe for op in RPC_OPERATIONS}
+    round_trips, dropped = metrics.mufakat_peer_round_trip_seconds, metrics.mufakat_peer_messages_dropped_total
+
+    def count_dropped(peer: NodeId, count: int) -> None:
+        dropped.labels(peer).value += count
+
+    return Observers(
+        rpc=lambda op, seconds: rpc[op](seconds),
+        round_trip=lambda peer, seconds: round_trips.labels(peer).observe(seconds),
+        dropped=count_dropped,
+    )
+
+
+def watch_links(metrics: Metrics, connected: Callable[[], Mapping[NodeId, bool]]) -> None:
+    metrics.mufakat_peer_connected.watch(lambda: [((peer,), is_up) for peer, is_up in connected().items()])
+    # Export a zero, so that the series exists before the first message is dropped.
+    metrics.mufakat_peer_messages_dropped_total.watch(lambda: [((peer,), 0) for peer in connected()])

@@ -1,44 +1,24 @@
 """Reports the status of a Raft node, and the reason why it is not ready."""
 
-from __future__ import annotations
-
-from typing import Protocol
-
 from msgspec.structs import asdict
 
 from ..admission.group_identity import is_group_id
+from ..admission.trust import reported_group_id
 from ..core import leases
+from ..core.raft import RaftCore
 from ..core.ready import CoreStatus
 from ..core.types import NO_NODE, Index, NodeId
-from ..errors import NoLeader, NoQuorum, RaftError
-from ..node_view import NodeView
+from ..messaging.reach import Reach
 from ..requests.proposals import Proposals
 from ..requests.read_index import ReadIndexClient
+from ..runtime.applier import Applier
+from ..runtime.condition import Condition
 from ..snapshots.loading import CATCHING_UP, Loading
 from ..snapshots.snapshotter import Snapshotter
+from ..storage.disk_queue import DiskQueue
 
 #: A node is not ready if more committed entries than this are waiting to be applied.
 READY_LAG_MAX = 1000
-
-
-class _Node(NodeView, Protocol):
-    """The members of `RaftNode` that this module uses."""
-
-    loading: Loading
-    snapshotter: Snapshotter
-    proposals: Proposals
-    reads: ReadIndexClient
-    not_ready_reason: str
-    stalls: int
-    started_ms: int
-
-    @property
-    def group_id(self) -> str: ...
-
-    @property
-    def incarnation(self) -> str: ...
-
-    def cluster_time_ms(self) -> int: ...
 
 
 class NodeStatus(CoreStatus, frozen=True, kw_only=True):
@@ -90,96 +70,112 @@ class NodeStatus(CoreStatus, frozen=True, kw_only=True):
     def ready(self) -> bool:
         return not self.not_ready_reason
 
-    @classmethod
-    def of(cls, node: _Node, now_ms: int) -> NodeStatus:
-        core, payloads = node.core.status(), node.snapshotter.reader
-        return cls(
+
+class StatusReporter:
+    def __init__(
+        self,
+        group: str,
+        core: RaftCore,
+        condition: Condition,
+        applier: Applier,
+        disk: DiskQueue,
+        reach: Reach,
+        proposals: Proposals,
+        reads: ReadIndexClient,
+        snapshotter: Snapshotter,
+        loading: Loading,
+    ) -> None:
+        self._group = group
+        self._core = core
+        self._condition = condition
+        self._applier = applier
+        self._disk = disk
+        self._reach = reach
+        self._proposals = proposals
+        self._reads = reads
+        self._snapshotter = snapshotter
+        self._loading = loading
+        self._started_ms = core.now_ms
+
+    def status(self, now_ms: int, stalls: int) -> NodeStatus:
+        group_id = self._core.admission.group_id or reported_group_id(self._core)
+        core, payloads = self._core.status(), self._snapshotter.reader
+        return NodeStatus(
             **asdict(core),
-            group=node.group,
-            applied_index=node.applier.applied_index,
-            cluster_time_ms=node.cluster_time_ms(),
-            not_ready_reason=_not_ready_reason(node, core),
-            connected=node.connected_peers(),
-            proposals=len(node.proposals),
-            reads=len(node.reads),
-            stalls=node.stalls,
-            election_timeout_ms=node.core.timeouts.min_ms,
-            timeout_factor=node.core.timeouts.factor,
-            uptime_ms=now_ms - node.started_ms,
-            log_bytes=node.disk.log_bytes,
-            snapshot_index=node.core.log.snapshot.index,
-            addresses=node.core.configuration.addresses,
-            group_id=node.group_id if is_group_id(node.group_id) else "",
-            log_memory_bytes=node.core.log.memory_bytes,
-            proposals_bytes=node.proposals.memory_bytes,
-            membership=_membership(node, core),
-            lag=_lag(node, core),
-            disk_full=node.is_disk_full,
-            read_lease_ms=leases.remaining_ms(node.core, now_ms) if node.core.config.lease_ms else None,
-            snapshots_sent=node.snapshotter.sent,
-            snapshots_received=node.snapshotter.installed,
-            admitted=node.admitted,
+            group=self._group,
+            applied_index=self._applier.applied_index,
+            cluster_time_ms=self._core.estimated_time_ms(now_ms),
+            not_ready_reason=self._not_ready_reason(core),
+            connected=self._reach.connected_peers(),
+            proposals=len(self._proposals),
+            reads=len(self._reads),
+            stalls=stalls,
+            election_timeout_ms=self._core.timeouts.min_ms,
+            timeout_factor=self._core.timeouts.factor,
+            uptime_ms=now_ms - self._started_ms,
+            log_bytes=self._disk.log_bytes,
+            snapshot_index=self._core.log.snapshot.index,
+            addresses=self._core.configuration.addresses,
+            group_id=group_id if is_group_id(group_id) else "",
+            log_memory_bytes=self._core.log.memory_bytes,
+            proposals_bytes=self._proposals.memory_bytes,
+            membership=self._membership(core),
+            lag=self._lag(core),
+            disk_full=self._condition.is_disk_full,
+            read_lease_ms=leases.remaining_ms(self._core, now_ms) if self._core.config.lease_ms else None,
+            snapshots_sent=self._snapshotter.sent,
+            snapshots_received=self._snapshotter.installed,
+            admitted=self._condition.admitted,
             damaged_payloads=payloads.damaged,
             restored_payloads=payloads.restored,
-            verified_payload_bytes=node.snapshotter.verifier.verified_bytes,
+            verified_payload_bytes=self._snapshotter.verifier.verified_bytes,
             payload_file_bytes=payloads.files.file_bytes,
             replication_lags=tuple(
                 (peer, core.last_index - (progress.match_index or progress.assumed_index))
-                for peer, progress in node.core.progress.items()
+                for peer, progress in self._core.progress.items()
             ),
         )
 
+    def _membership(self, core: CoreStatus) -> str:
+        if not self._condition.admitted:
+            # The settings may list the node as a voter, but its disk is empty and the group has not admitted it.
+            return "none"
+        if self._core.id in core.voters:
+            return "voter"
+        return "learner" if self._core.id in core.learners else "none"
 
-def _membership(node: _Node, core: CoreStatus) -> str:
-    if not node.admitted:
-        # The settings may list the node as a voter, but its disk is empty and the group has not admitted it.
-        return "none"
-    if node.id in core.voters:
-        return "voter"
-    return "learner" if node.id in core.learners else "none"
+    def _lag(self, core: CoreStatus) -> int:
+        return max(0, max(core.commit_index, core.heard_commit_index) - self._applier.applied_index)
 
-
-def _lag(node: _Node, core: CoreStatus) -> int:
-    return max(0, max(core.commit_index, core.heard_commit_index) - node.applier.applied_index)
-
-
-def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
-    if node.closed is not None:
-        return str(node.closed)
-    if node.is_disk_full:
-        return "the disk is full; free some space, and the node resumes automatically"
-    if node.stuck_reason:
-        return node.stuck_reason
-    if node.not_ready_reason:
-        return node.not_ready_reason
-    if node.loading.not_ready_reason:
-        return node.loading.not_ready_reason
-    if core.leader == NO_NODE:
-        return "no leader is known"
-    if node.snapshotter.not_ready_reason:
-        return node.snapshotter.not_ready_reason
-    if node.core.log.last_term != core.term:
-        return "no entry of the current term has arrived yet"
-    lag = _lag(node, core)
-    if lag > READY_LAG_MAX:
-        return f"{lag} entries behind"
-    if node.id in core.learners:
-        return "this node is still a learner; it votes and serves clients after it has caught up"
-    if node.id not in core.voters:
-        return "this node is not a member of the group; add it with `mufakat member add`, or stop it"
-    # `incarnation` is the random id of this node's data directory, which the Raft configuration records. Until that
-    # configuration is applied here, the applied state may refer to an earlier node with the same node id.
-    # `node.admitted` cannot replace this check, because it is True from the start on any node that has data.
-    applied = node.core.configurations.at(node.applier.applied_index)
-    if node.incarnation and applied.incarnation_of(node.id) != node.incarnation:
-        return "the log entry that registers this node's disk is not applied here yet"
-    return "" if node.is_current else CATCHING_UP
-
-
-def why_no_leader(node: NodeView) -> RaftError:
-    """Returns the error for a request that found no leader in time."""
-    voters = node.core.configuration.voters
-    reachable = len(set(voters) & {node.id, *node.connected_peers()})
-    if reachable <= len(voters) // 2:
-        return NoQuorum(f"{reachable} of {len(voters)} nodes can be reached; a majority is needed")
-    return NoLeader("no leader is known yet; try again shortly")
+    def _not_ready_reason(self, core: CoreStatus) -> str:
+        if self._condition.closed is not None:
+            return str(self._condition.closed)
+        if self._condition.is_disk_full:
+            return "the disk is full; free some space, and the node resumes automatically"
+        if self._condition.stuck_reason:
+            return self._condition.stuck_reason
+        if self._condition.admission_problem:
+            return self._condition.admission_problem
+        if self._loading.not_ready_reason:
+            return self._loading.not_ready_reason
+        if core.leader == NO_NODE:
+            return "no leader is known"
+        if self._snapshotter.not_ready_reason:
+            return self._snapshotter.not_ready_reason
+        if self._core.log.last_term != core.term:
+            return "no entry of the current term has arrived yet"
+        lag = self._lag(core)
+        if lag > READY_LAG_MAX:
+            return f"{lag} entries behind"
+        if self._core.id in core.learners:
+            return "this node is still a learner; it votes and serves clients after it has caught up"
+        if self._core.id not in core.voters:
+            return "this node is not a member of the group; add it with `mufakat member add`, or stop it"
+        # `incarnation` is the random id of this node's data directory, which the Raft configuration records. Until
+        # that configuration is applied here, the applied state may refer to an earlier node with the same node id.
+        # `admitted` cannot replace this check, because it is True from the start on any node that has data.
+        incarnation = self._core.admission.incarnation
+        applied = self._core.configurations.at(self._applier.applied_index)
+        if incarnation and applied.incarnation_of(self._core.id) != incarnation:
+            return "the log entry that registers this node's disk is not applied here yet"
+        return "" if self._condition.is_current else CATCHING_UP

@@ -8,7 +8,8 @@ from .proposals import Proposals
 
 
 class Appender:
-    """Implements `raft.replica.LeaderLog`. It uses the time of the last turn, because only a turn notices a pause."""
+    """Implements `raft.capabilities.LeaderLog`. It uses the time of the last turn, because only a turn notices a
+    pause."""
 
     def __init__(self, core: RaftCore, proposals: Proposals, wake: Callable[[], None], timeout_ms: int) -> None:
         self._core, self._proposals, self._wake = core, proposals, wake

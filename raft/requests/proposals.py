@@ -149,7 +149,11 @@ class Proposals:
     """All pending commands of this node's clients."""
 
     def __init__(
-        self, core: RaftCore, send: Send, join: Callable[[Sequence[bytes]], bytes], random: Random = SYSTEM_RANDOM
+        self,
+        core: RaftCore,
+        send: Send,
+        join: Callable[[Sequence[bytes]], bytes] | None,
+        random: Random = SYSTEM_RANDOM,
     ) -> None:
         self._core = core
         self._send = send
@@ -435,11 +439,12 @@ class Proposals:
         costs about the same whether it contains one command or eight.
         """
         entries: list[bytes] = []
+        join = self._join
         for shares, neighbours in groupby(batch, attrgetter("shares")):
-            for run in split([*neighbours], SHARING_MAX if shares else 1, SHARING_BYTES_MAX):
+            for run in split([*neighbours], SHARING_MAX if shares and join else 1, SHARING_BYTES_MAX):
                 for part, proposal in enumerate(run):
                     proposal.offset, proposal.part = len(entries), part if len(run) > 1 else None
-                entries.append(run[0].command if len(run) == 1 else self._join([each.command for each in run]))
+                entries.append(join([each.command for each in run]) if join and len(run) > 1 else run[0].command)
         return entries
 
     def _on_refused(self, batch: list[Proposal], code: str) -> None:

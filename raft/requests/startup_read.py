@@ -6,49 +6,56 @@ the group supports, see `raft.group.versions`).
 """
 
 import asyncio
+from collections.abc import Callable
 from sys import maxsize
-from typing import Protocol
 
+from ..core.raft import RaftCore
 from ..core.types import NO_NODE
+from ..events import CURRENT_TOPIC
 from ..group.versions import Versions
-from ..hooks import CURRENT_TOPIC
-from ..node_view import NodeView
+from ..runtime.applier import Applier
+from ..runtime.condition import Condition
 from .read_index import ReadIndexClient
 
 #: Maximum time to wait for the leader to raise the log version. An unreachable member can prevent that indefinitely.
 RAISE_WAIT_MS_MAX = 1_000
 
 
-class _Node(NodeView, Protocol):
-    """The attributes of `RaftNode` that this module uses."""
-
-    reads: ReadIndexClient
-    versions: Versions
-
-
 class StartupRead:
-    def __init__(self, node: _Node) -> None:
-        self._node = node
+    def __init__(
+        self,
+        core: RaftCore,
+        condition: Condition,
+        applier: Applier,
+        reads: ReadIndexClient,
+        versions: Versions,
+        wake: Callable[[], None],
+    ) -> None:
+        self._core = core
+        self._condition = condition
+        self._applier = applier
+        self._reads = reads
+        self._versions = versions
+        self._wake = wake
         self._read: asyncio.Future[int] | None = None
         #: When the read completed; None until then.
         self._completed_ms: int | None = None
 
     def advance(self, now_ms: int) -> None:
         """Starts the read, or checks whether it is done. The node calls this regularly until `is_current` is true."""
-        node = self._node
-        if self._read is None and node.core.state.leader != NO_NODE:
+        if self._read is None and self._core.state.leader != NO_NODE:
             self._read = asyncio.get_running_loop().create_future()
             # The read fails if the node stops. Fetch the exception, or asyncio logs it as "never retrieved".
             self._read.add_done_callback(asyncio.Future.exception)
             # Use no deadline. Each retry would get a higher read index, so a lagging node might never finish in time.
-            node.reads.add(self._read, give_up_ms=maxsize)
-            node.wake()
-        if self._read is None or not self._read.done() or node.closed is not None:
+            self._reads.add(self._read, give_up_ms=maxsize)
+            self._wake()
+        if self._read is None or not self._read.done() or self._condition.closed is not None:
             return
         if self._completed_ms is None:
             self._completed_ms = now_ms
         # If the log version is about to rise, as in a new group, wait. The old version would reject newer commands.
-        if node.versions.is_about_to_rise() and now_ms < self._completed_ms + RAISE_WAIT_MS_MAX:
+        if self._versions.is_about_to_rise() and now_ms < self._completed_ms + RAISE_WAIT_MS_MAX:
             return
-        node.is_current = True
-        node.applier.announce(CURRENT_TOPIC, None)
+        self._condition.is_current = True
+        self._applier.announce(CURRENT_TOPIC, None)

@@ -10,6 +10,7 @@ from math import inf
 from typing import Any
 
 from ..core.types import Entry, EntryKind, Index, SnapshotMeta, Term
+from ..events import Body, Topic
 from ..hooks import Timing
 from ..state_machine import ApplyContext, StateMachine
 
@@ -67,7 +68,7 @@ class Applier:
                 applied.append((index, entry.term, result))
         return applied
 
-    def announce(self, topic: str, body: Any) -> None:
+    def announce(self, topic: Topic[Body], body: Body) -> None:
         for listener in self._listeners.get(topic, ()):
             listener(body)
 
@@ -76,7 +77,7 @@ class Applier:
         self.applied_index = snapshot.index
         self.applied_time_ms = snapshot.time_ms
 
-    def subscribe(self, topic: str, callback: Callable[[Any], None]) -> Callable[[], None]:
+    def subscribe(self, topic: Topic[Body], callback: Callable[[Body], None]) -> Callable[[], None]:
         """Adds a listener and returns a function that removes it. Both changes take effect with the next event."""
         self._listeners[topic] = (*self._listeners.get(topic, ()), callback)
 

@@ -11,27 +11,20 @@ Clients are served only after the node's first linearizable read (`raft.requests
 """
 
 from random import Random
-from typing import Protocol
 
 from ..config import NodeConfig
 from ..core.admission_state import AdmissionState
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, Configuration, Index, SnapshotMeta
 from ..errors import StillLoading
-from ..node_view import NodeView
+from ..runtime.applier import Applier
+from ..runtime.condition import Condition
+from ..state_machine import StateMachine
 from ..storage import Recovered
 from .snapshotter import Snapshotter
 
 #: The reason for "not ready" until the node's first linearizable read has completed.
 CATCHING_UP = "it has just started and is catching up with the group"
-
-
-class _Node(NodeView, Protocol):
-    """The members of `RaftNode` that this module uses."""
-
-    snapshotter: Snapshotter
-
-    def expect(self, snapshot: SnapshotMeta) -> None: ...
 
 
 def recovered_core(
@@ -50,49 +43,56 @@ def recovered_core(
 
 
 class Loading:
-    """Keeps `RaftNode.is_loading` true until the state machine contains everything that was on disk."""
+    """Keeps `Condition.is_loading` true until the state machine contains everything that was on disk."""
 
-    def __init__(self, node: _Node, recovered: Recovered) -> None:
-        self._node = node
-        self._snapshot = recovered.snapshot
-        log = node.core.log
+    def __init__(
+        self,
+        core: RaftCore,
+        condition: Condition,
+        machine: StateMachine,
+        applier: Applier,
+        snapshotter: Snapshotter,
+        snapshot: SnapshotMeta | None,
+    ) -> None:
+        self._core = core
+        self._condition = condition
+        self._machine = machine
+        self._applier = applier
+        self._snapshotter = snapshotter
+        self._snapshot = snapshot
+        log = self._core.log
         self._first: Index = log.snapshot.index
         self._last: Index = log.last_index
-        node.is_loading = True
-        if self._snapshot is not None:
-            node.expect(self._snapshot)
+        self._condition.is_loading = True
 
     def begin(self) -> None:
         if self._snapshot is not None:
-            self._node.snapshotter.load(self._snapshot)
+            self._snapshotter.load(self._snapshot)
         self.update()
 
     def update(self) -> None:
         """Clears `is_loading` if the snapshot is restored and all recovered entries are applied."""
-        node = self._node
         # A leader may have truncated entries that were read from disk. Do not wait for those entries.
-        last = min(self._last, node.core.log.last_index)
-        if node.snapshotter.restoring is None and node.applier.applied_index >= last:
-            node.is_loading = False
+        last = min(self._last, self._core.log.last_index)
+        if self._snapshotter.restoring is None and self._applier.applied_index >= last:
+            self._condition.is_loading = False
 
     @property
     def not_ready_reason(self) -> str:
         """The current loading step and its progress, or "" if the node is not restoring or replaying."""
-        node = self._node
-        if not node.is_loading and node.machine.has_state:
+        if not self._condition.is_loading and self._machine.has_state:
             return ""
-        if node.snapshotter.restoring is not None:
-            return node.snapshotter.not_ready_reason
-        if node.core.log.commit_index <= node.applier.applied_index:
+        if self._snapshotter.restoring is not None:
+            return self._snapshotter.not_ready_reason
+        if self._core.log.commit_index <= self._applier.applied_index:
             # Nothing is being replayed now. The node waits for a leader to report which entries are committed.
             return ""
-        done = (node.applier.applied_index - self._first) / max(1, self._last - self._first)
+        done = (self._applier.applied_index - self._first) / max(1, self._last - self._first)
         return f"the log is being replayed: {done:.0%}"
 
     def refusal(self) -> StillLoading | None:
         """Returns the error for a request that timed out because the node is loading, or None in other cases."""
-        node = self._node
-        is_catching_up = not node.is_current and node.core.state.leader != NO_NODE
+        is_catching_up = not self._condition.is_current and self._core.state.leader != NO_NODE
         cause = self.not_ready_reason or (CATCHING_UP if is_catching_up else "")
         if not cause:
             return None

@@ -16,30 +16,35 @@ import asyncio
 import gc
 import queue
 import sys
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum, auto
 from itertools import chain
-from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.threads import Queue
 from mufakat_server.common.yielding import PAUSE_SECONDS, in_fair_slices, in_slices
 
+from ..config import NodeConfig
 from ..core import catching_up, snapshotting
 from ..core.messages import InstallSnapshot
+from ..core.raft import RaftCore
 from ..core.types import Index, SnapshotMeta
-from ..hooks import DROPPED_TOPIC
-from ..messaging.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
-from ..node_view import NodeView
+from ..events import DROPPED_TOPIC
+from ..messaging.peer_messages import SnapshotChunk, SnapshotChunkReply
 from ..payload_refs import Manifest
 from ..payloads.keeper import PayloadKeeper, StatePayloads
 from ..payloads.reading import PayloadReader
 from ..payloads.verifying import PayloadVerifier
 from ..requests.proposals import Proposals
+from ..runtime.applier import Applier
+from ..runtime.condition import Condition
+from ..runtime.disk_tasks import DiskTasks
+from ..runtime.pulse import Pulse
+from ..state_machine import StateMachine
 from ..storage import Storage, StorageError
 from ..storage.disk_limits import DiskUsage
-from ..storage.disk_queue import DiskClosed
+from ..storage.disk_queue import DiskClosed, DiskQueue
 from .freeing import OldState
 from .interval import interval_after
 from .transfer import SnapshotReceiving, SnapshotSending
@@ -76,28 +81,44 @@ class SnapshotAbandoned(StorageError):
     """The snapshot in progress was aborted. The log is unchanged."""
 
 
-class _Node(NodeView, Protocol):
-    """The members of `RaftNode` that this module uses."""
-
-    proposals: Proposals
-
-    def on_restored(self, snapshot: SnapshotMeta) -> None: ...
-
-
 class Snapshotter:
     """Manages the snapshots of a `RaftNode`. All public methods run on the node's event loop."""
 
-    def __init__(self, node: _Node, storage: Storage, transport: Transport) -> None:
-        self._node = node
+    def __init__(
+        self,
+        *,
+        config: NodeConfig,
+        core: RaftCore,
+        condition: Condition,
+        machine: StateMachine,
+        applier: Applier,
+        proposals: Proposals,
+        disk: DiskQueue,
+        storage: Storage,
+        tasks: DiskTasks,
+        wake: Callable[[], None],
+        on_restored: Callable[[SnapshotMeta], None],
+        pulse: Pulse,
+        keeper: PayloadKeeper,
+        reader: PayloadReader,
+        verifier: PayloadVerifier,
+        sending: SnapshotSending,
+        receiving: SnapshotReceiving,
+    ) -> None:
+        self._config = config
+        self._core = core
+        self._condition = condition
+        self._machine = machine
+        self._applier = applier
+        self._proposals = proposals
+        self._disk = disk
         self._storage = storage
-        self.keeper = PayloadKeeper(node, storage.payloads, self._start)
-        self.reader = PayloadReader(node, storage.payloads, transport, self._start)
-        self.verifier = PayloadVerifier(node, storage.payloads, self.keeper, self._start)
-        self._sending = SnapshotSending(node, storage, transport, self.keeper)
-        self._receiving = SnapshotReceiving(
-            node, storage, self.keeper, self.reader, self._start, lambda: self.taking or self.restoring is not None
-        )
-        node.pulse.listeners.append(self._on_pulse)
+        self._tasks = tasks
+        self._wake = wake
+        self._on_restored = on_restored
+        self.keeper, self.reader, self.verifier = keeper, reader, verifier
+        self._sending, self._receiving = sending, receiving
+        pulse.listeners.append(self._on_pulse)
         self.taking = False
         self._not_before: Index = 0
         self._not_before_ms = 0
@@ -107,7 +128,7 @@ class Snapshotter:
         self._unwanted_index: Index = 0
         #: The work units counted up to the last snapshot or restore.
         self._work_before = 0
-        self.interval = interval_after(0, node.config)
+        self.interval = interval_after(0, self._config)
         self._snapshot_bytes, self._log_bytes_max = 0, sys.maxsize
         #: True while the in-memory log retains extra entries, for followers that are catching up or for later turns.
         self.retains_extra_entries = False
@@ -117,8 +138,6 @@ class Snapshotter:
         self._own: SnapshotMeta | None = None
         #: The fraction of the snapshot that the state machine has read. The restoring thread sets it.
         self._restored_fraction = 0.0
-        self._is_stopping = False
-        self._tasks: set[asyncio.Task[None]] = set()
         #: Counters for the status page.
         self.taken = self.installed = 0
 
@@ -128,7 +147,7 @@ class Snapshotter:
         return self._sending.sent
 
     def disk_usage(self) -> DiskUsage:
-        core, storage = self._node.core, self._storage
+        core, storage = self._core, self._storage
         log, (newest_bytes, older_bytes) = core.log, storage.snapshot_sizes()
         return DiskUsage(
             log_bytes=storage.log_bytes,
@@ -142,35 +161,27 @@ class Snapshotter:
             refused_index=core.refused_index,
         )
 
-    async def stop(self) -> None:
-        self._is_stopping = True
-        tasks = tuple(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
     # Taking
 
     def copy(self) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
         """Copies the state machine as of the last applied entry. Returns the metadata and the chunks, which may be
         consumed while newer entries are applied. Returns None while a snapshot is not possible."""
-        node = self._node
-        index = node.applier.applied_index
-        if self.restoring is not None or node.core.log.term_at(index) is None:
+        index = self._applier.applied_index
+        if self.restoring is not None or self._core.log.term_at(index) is None:
             return None
-        if not snapshotting.may_take(node.core, index):
+        if not snapshotting.may_take(self._core, index):
             return None
-        meta = snapshotting.meta_at(node.core, index, node.applier.applied_time_ms)
-        return meta, node.machine.snapshot()
+        meta = snapshotting.meta_at(self._core, index, self._applier.applied_time_ms)
+        return meta, self._machine.snapshot()
 
     def maybe_take(self) -> bool:
         """Starts a snapshot if the log since the last snapshot exceeds a threshold. Returns True if it started."""
-        node = self._node
-        index = node.applier.applied_index
-        if self.taking or node.is_loading or (index < self._not_before and node.core.now_ms < self._not_before_ms):
+        index = self._applier.applied_index
+        is_too_early = index < self._not_before and self._core.now_ms < self._not_before_ms
+        if self.taking or self._condition.is_loading or is_too_early:
             return False
-        interval, entries = self.interval, index - node.core.log.snapshot.index
-        few = entries < interval.entries and node.applier.work - self._work_before < interval.work
+        interval, entries = self.interval, index - self._core.log.snapshot.index
+        few = entries < interval.entries and self._applier.work - self._work_before < interval.work
         if few and self._storage.bytes_since_snapshot < interval.bytes:
             return False
         return self._begin_taking()
@@ -180,49 +191,46 @@ class Snapshotter:
         self._set_interval(self._snapshot_bytes)
 
     def _set_interval(self, snapshot_bytes: int) -> None:
-        node, self._snapshot_bytes = self._node, snapshot_bytes
-        self.interval = interval_after(snapshot_bytes, node.config).within(self._log_bytes_max, snapshot_bytes)
+        self._snapshot_bytes = snapshot_bytes
+        self.interval = interval_after(snapshot_bytes, self._config).within(self._log_bytes_max, snapshot_bytes)
         segment_bytes = self.interval.bytes if self.interval.is_shortened else sys.maxsize
-        file_bytes = self._storage.payloads.limit_bytes = node.disk_limits.file_bytes_max
+        file_bytes = self._storage.payloads.limit_bytes = self._condition.disk_limits.file_bytes_max
         self._storage.limit_segments(min(file_bytes, segment_bytes))
-        node.core.limit_catching_up(self.interval.catch_up_bytes_max)
+        self._core.limit_catching_up(self.interval.catch_up_bytes_max)
 
     def _on_pulse(self) -> None:
         """Does the work that may be due while no entry is applied."""
-        node = self._node
         if self.restoring is None and not self.taking:
             # A follower that waits for a snapshot must free space too, although it may be loading or have no state.
             self._receiving.maybe_end_copy()
             self.keeper.maybe_free()
-        if self.restoring is not None or node.is_loading:
+        if self.restoring is not None or self._condition.is_loading:
             return
         if self.taking:
             is_long = self.interval.is_shortened and self._storage.bytes_since_snapshot > 2 * self.interval.bytes
             if is_long or self.keeper.is_outrun(self.interval.bytes):
-                node.proposals.pace_ms = min(PACE_MS, node.config.leader_wait_ms // 4)
+                self._proposals.pace_ms = min(PACE_MS, self._config.leader_wait_ms // 4)
             return
-        if node.machine.payloads is not None:
+        if self._machine.payloads is not None:
             self.reader.maybe_restore()
             self.verifier.on_pulse()
         is_wanted = self.is_requested or self.reader.wants_snapshot or self.keeper.wants_snapshot(self.interval.bytes)
-        if is_wanted and node.core.now_ms >= self._not_before_ms:
+        if is_wanted and self._core.now_ms >= self._not_before_ms:
             self._begin_taking()
 
     def _begin_taking(self) -> bool:
-        node = self._node
-        is_possible = node.applier.applied_index > node.core.log.snapshot.index and not self.keeper.lacks_payloads
+        is_possible = self._applier.applied_index > self._core.log.snapshot.index and not self.keeper.lacks_payloads
         copied = self.copy() if is_possible else None
         if copied is None:
             return False
         self.taking = True
         self.is_requested = self.reader.wants_snapshot = False
         self.keeper.on_copied()
-        self._work_before = node.applier.work
-        self._start(self._take(*copied, StatePayloads(node.machine.payloads)), "take a snapshot")
+        self._work_before = self._applier.work
+        self._tasks.start("take a snapshot", self._take(*copied, StatePayloads(self._machine.payloads)))
         return True
 
     async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes], payloads: StatePayloads) -> None:
-        node = self._node
         try:
             await payloads.complete()
             await self.keeper.write(payloads)
@@ -230,26 +238,27 @@ class Snapshotter:
             self._compact(meta)
             await self.keeper.on_saved(meta.index, payloads)
         except StorageError as error:
-            logger.warning("no snapshot was taken", group=node.group, error=str(error))
-            self._not_before, self._not_before_ms = meta.index + RETRY_ENTRIES, node.core.now_ms + RETRY_MS
+            logger.warning("no snapshot was taken", group=self._config.group, error=str(error))
+            self._not_before, self._not_before_ms = meta.index + RETRY_ENTRIES, self._core.now_ms + RETRY_MS
             self.keeper.on_garbage()
             return
         finally:
             self.taking = False
-            if node.proposals.pace_ms:
-                node.proposals.pace_ms = 0
-                node.wake()
+            if self._proposals.pace_ms:
+                self._proposals.pace_ms = 0
+                self._wake()
         self.taken += 1
-        logger.info("snapshot taken", group=node.group, index=meta.index)
+        logger.info("snapshot taken", group=self._config.group, index=meta.index)
         self.keeper.maybe_free()
 
     async def _save(self, meta: SnapshotMeta, chunks: Iterator[bytes], manifest: Manifest) -> None:
-        node = self._node
-        encoded: _Encoded = node.disk.threads.queue(ENCODED_SCARCE_MAX if self.interval.is_shortened else ENCODED_MAX)
+        encoded: _Encoded = self._disk.threads.queue(
+            ENCODED_SCARCE_MAX if self.interval.is_shortened else ENCODED_MAX
+        )
         # Compact the log on disk even if a follower is catching up: it gets its entries from the in-memory log.
         retain_from = meta.index + 1 if self.interval.is_shortened else self._retain_from(meta.index)
         writing = asyncio.ensure_future(
-            node.disk.save_snapshot(meta, _drain(encoded), manifest, compact_index=retain_from - 1)
+            self._disk.save_snapshot(meta, _drain(encoded), manifest, compact_index=retain_from - 1)
         )
         writing.add_done_callback(lambda done: done.cancelled() or done.exception())
         whole = False
@@ -262,12 +271,11 @@ class Snapshotter:
 
     def _compact(self, meta: SnapshotMeta) -> None:
         """Compacts the in-memory log, unless a newer snapshot from the leader was installed in the meantime."""
-        node = self._node
-        if meta.index > node.core.log.snapshot.index:
-            retain_from, needed_from = self._in_memory_from(meta.index), catching_up.needed_from(node.core)
-            first = min(retain_from, needed_from, node.core.log.first_index + DROPPED_ENTRIES_MAX)
+        if meta.index > self._core.log.snapshot.index:
+            retain_from, needed_from = self._in_memory_from(meta.index), catching_up.needed_from(self._core)
+            first = min(retain_from, needed_from, self._core.log.first_index + DROPPED_ENTRIES_MAX)
             self.retains_extra_entries = first < retain_from
-            node.core.snapshot_taken(meta, first)
+            self._core.snapshot_taken(meta, first)
 
     def _counted(self, chunks: Iterator[bytes], manifest: Manifest) -> Iterator[bytes]:
         size = sum(map(len, manifest))
@@ -278,8 +286,8 @@ class Snapshotter:
 
     def _retain_from(self, index: Index) -> Index:
         """Returns the first index that the log must retain after a snapshot up to `index`."""
-        config = self._node.config
-        return self._node.core.log.first_within(
+        config = self._config
+        return self._core.log.first_within(
             index, entries_max=config.snapshot_retain_entries, bytes_max=self.interval.retain_bytes_max
         )
 
@@ -288,11 +296,11 @@ class Snapshotter:
 
     def drop_log(self) -> None:
         """Drops the applied entries from memory as soon as a snapshot covers them."""
-        self._unwanted_index, self.retains_extra_entries = self._node.applier.applied_index, True
+        self._unwanted_index, self.retains_extra_entries = self._applier.applied_index, True
 
     def release_log(self) -> None:
         """Drops extra entries, once the lagging followers have caught up or the leader gives up on them."""
-        core = self._node.core
+        core = self._core
         retain_from = self._in_memory_from(core.log.snapshot.index)
         if catching_up.needed_from(core) >= retain_from:
             first = min(retain_from, core.log.first_index + DROPPED_ENTRIES_MAX)
@@ -303,7 +311,7 @@ class Snapshotter:
 
     def send(self, message: InstallSnapshot) -> None:
         """Starts sending the newest snapshot to `message.to`. The outcome is reported to the core."""
-        self._start(self._sending.begin(message), f"send a snapshot to {message.to}")
+        self._tasks.start(f"send a snapshot to {message.to}", self._sending.begin(message))
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         return await self._receiving.receive(chunk)
@@ -327,38 +335,36 @@ class Snapshotter:
         """Starts rebuilding the state machine from `snapshot`. No entries are applied until the rebuild is done."""
         again = self.restoring is not None
         self.restoring = snapshot
-        self._node.proposals.on_snapshot_installed(snapshot.index)
+        self._proposals.on_snapshot_installed(snapshot.index)
         if not again:
-            self._start(self._restore(), "restore a snapshot")
+            self._tasks.start("restore a snapshot", self._restore())
 
     async def _restore(self) -> None:
-        node = self._node
         wanted = None
         while wanted != self.restoring:
             if self.restoring is not self._own:
                 await self._drop_state()
             wanted = self.restoring
-            self._set_interval(await node.disk.run_aside(self._load))
+            self._set_interval(await self._disk.run_aside(self._load))
         assert wanted is not None
         self.restoring = None
-        self._work_before = node.applier.work
+        self._work_before = self._applier.work
         if wanted is self._own:
-            logger.info("snapshot loaded", group=node.group, index=wanted.index)
+            logger.info("snapshot loaded", group=self._config.group, index=wanted.index)
         else:
             self.installed += 1
-            logger.info("snapshot installed", group=node.group, index=wanted.index)
-        node.on_restored(wanted)
+            logger.info("snapshot installed", group=self._config.group, index=wanted.index)
+        self._on_restored(wanted)
 
     async def _drop_state(self) -> None:
         """Frees the old state, so that the new state can use its memory."""
-        node = self._node
         # A snapshot that is being written shares its data with the old state.
-        await node.disk.run_aside(lambda: None)
-        old = OldState(node.machine.drop())
-        node.applier.announce(DROPPED_TOPIC, None)
+        await self._disk.run_aside(lambda: None)
+        old = OldState(self._machine.drop())
+        self._applier.announce(DROPPED_TOPIC, None)
         if not await _free(old, READERS_WAIT_SECONDS):
-            logger.info("the old state is still in use and will be freed later", group=node.group)
-            self._start(_free_later(old), "free the old state")
+            logger.info("the old state is still in use and will be freed later", group=self._config.group)
+            self._tasks.start("free the old state", _free_later(old))
 
     def _load(self) -> int:
         """Restores the newest snapshot, and returns the size of its file."""
@@ -366,31 +372,18 @@ class Snapshotter:
         assert loaded is not None, "the log starts at a snapshot"
         self._storage.payloads.use(loaded[0].index, self._storage.manifest_of(loaded[0]))
         size, _ = self._storage.snapshot_sizes()
-        self._node.machine.restore(self._observed(loaded[1], size))
+        self._machine.restore(self._observed(loaded[1], size))
         return size
 
     def _observed(self, chunks: Iterator[bytes], size: int) -> Iterator[bytes]:
         """Yields the chunks and records the progress, on the restoring thread. Aborts if the node is stopping."""
         read = 0
         for chunk in chunks:
-            if self._is_stopping:
+            if self._tasks.is_stopping:
                 raise DiskClosed("the snapshot was aborted")
             yield chunk
             read += len(chunk)
             self._restored_fraction = min(1.0, read / size)
-
-    def _start(self, work: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
-        task = asyncio.create_task(work, name=f"{self._node.group}: {name}")
-        self._tasks.add(task)
-        task.add_done_callback(self._on_done)
-        return task
-
-    def _on_done(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        error = None if task.cancelled() else task.exception()
-        # Ignore DiskClosed: either the node is stopping, or a disk error has already been reported to it.
-        if error is not None and not isinstance(error, DiskClosed):
-            self._node.fail(error)
 
 
 async def _free(old: OldState, wait_seconds: float) -> bool:

@@ -16,7 +16,7 @@ backoff, before it reports a failure to the core.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from zlib import crc32
 
@@ -24,19 +24,21 @@ from msgspec.structs import replace
 
 from mufakat_server.common.telemetry.logs import get_logger
 
+from ..config import NodeConfig
 from ..core import snapshotting
-from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply
+from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
+from ..core.raft import RaftCore
 from ..core.types import NodeId, SnapshotMeta
-from ..messaging.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
-from ..node_view import NodeView
+from ..messaging.limits import CHUNK_BYTES
+from ..messaging.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply, Transport
 from ..payload_refs import Manifest
 from ..payloads.copying import Lacking, PayloadCopy, lacking_in
-from ..payloads.keeper import Hold, PayloadKeeper, StartTask
-from ..payloads.reading import PayloadReader
+from ..payloads.keeper import Hold, PayloadKeeper
+from ..runtime.condition import Condition
 from ..storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
+from ..storage.disk_queue import DiskQueue
 from .snapshot_start import SnapshotStart
 
-CHUNK_BYTES = 256 << 10
 #: Maximum number of replies per transfer that do not advance the offset. A first reply with offset 0 counts too.
 SETBACKS_MAX = 4
 #: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
@@ -53,11 +55,27 @@ class TransferFailed(Exception):
 
 
 class SnapshotSending:
-    def __init__(self, node: NodeView, storage: Storage, transport: Transport, keeper: PayloadKeeper) -> None:
-        self._node = node
+    def __init__(
+        self,
+        group: str,
+        core: RaftCore,
+        disk: DiskQueue,
+        storage: Storage,
+        transport: Transport,
+        keeper: PayloadKeeper,
+        wake: Callable[[], None],
+        receive: Callable[[PeerMessage], None],
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self._group = group
+        self._core = core
+        self._disk = disk
         self._storage = storage
-        self._keeper = keeper
         self._transport = transport
+        self._keeper = keeper
+        self._wake = wake
+        self._receive = receive
+        self._fail = fail
         #: The active transfer to each follower. A running transfer stops when a newer transfer replaces it here.
         self._active: dict[NodeId, InstallSnapshot] = {}
         #: The last backoff and the last logged error for each follower. A repeated error is logged only once.
@@ -72,12 +90,11 @@ class SnapshotSending:
         return self._run(message)
 
     async def _run(self, message: InstallSnapshot) -> None:
-        node = self._node
         try:
             with self._keeper.hold() as hold:
                 reply = await self._stream(message, hold)
         except CorruptSnapshot as error:
-            node.fail(error)
+            self._fail(error)
             return
         except (TransferFailed, ConnectionError, TimeoutError) as failure:
             await self._back_off(message, str(failure) or type(failure).__name__)
@@ -90,11 +107,11 @@ class SnapshotSending:
             self._logged.pop(message.to, None)
         self._report(message, delivered=delivered)
         if reply is not None:
-            node.receive(reply)
+            self._receive(reply)
 
     async def _stream(self, message: InstallSnapshot, hold: Hold) -> InstallSnapshotReply | AppendEntriesReply | None:
         """Sends the chunks and returns the reply of the follower's core. Returns None for an obsolete transfer."""
-        disk, core = self._node.disk, self._node.core
+        disk, core = self._disk, self._core
         reader = await disk.run_aside(self._storage.open_snapshot)
         if reader is None:
             raise TransferFailed("there is no snapshot")
@@ -134,7 +151,7 @@ class SnapshotSending:
         peer = message.to
         if why != self._logged.get(peer):
             self._logged[peer] = why
-            logger.info("snapshot transfer failed", group=self._node.group, peer=peer, error=why)
+            logger.info("snapshot transfer failed", group=self._group, peer=peer, error=why)
         pause = min(2 * self._pause_seconds.get(peer, PAUSE_SECONDS_MIN / 2), PAUSE_SECONDS_MAX)
         self._pause_seconds[peer] = pause
         await asyncio.sleep(pause)
@@ -145,29 +162,36 @@ class SnapshotSending:
         if self._active.get(message.to) is message:
             del self._active[message.to]
         if wanted:
-            self._node.core.snapshot_sent(message.to, delivered=delivered, now_ms=self._node.core.now_ms)
-            self._node.wake()
+            self._core.snapshot_sent(message.to, delivered=delivered, now_ms=self._core.now_ms)
+            self._wake()
 
     def _is_wanted(self, message: InstallSnapshot) -> bool:
-        return self._active.get(message.to) is message and snapshotting.is_wanted(self._node.core, message)
+        return self._active.get(message.to) is message and snapshotting.is_wanted(self._core, message)
 
 
 class SnapshotReceiving:
     def __init__(
         self,
-        node: NodeView,
+        config: NodeConfig,
+        core: RaftCore,
+        condition: Condition,
+        disk: DiskQueue,
         storage: Storage,
         keeper: PayloadKeeper,
-        reader: PayloadReader,
-        start: StartTask,
+        call: Callable[[Message, float], Awaitable[Message | None]],
+        new_copy: Callable[[str, SnapshotMeta, Manifest, Lacking], PayloadCopy],
         is_busy: Callable[[], bool],
     ) -> None:
         """`is_busy` returns True while the node takes or restores a snapshot."""
-        self._node = node
-        self._is_busy = is_busy
+        self._config = config
+        self._core = core
+        self._condition = condition
+        self._disk = disk
         self._storage = storage
         self._keeper = keeper
-        self._new_copy = partial(PayloadCopy, node, storage.payloads, reader, start)
+        self._call = call
+        self._is_busy = is_busy
+        self._new_copy = new_copy
         #: The payloads of the last received snapshot file, if any were missing.
         self._copy: PayloadCopy | None = None
         #: The InstallSnapshot message in the most recently received chunk.
@@ -183,7 +207,7 @@ class SnapshotReceiving:
 
     @property
     def _is_pending(self) -> bool:
-        return self._message is not None and snapshotting.would_install(self._node.core, self._message)
+        return self._message is not None and snapshotting.would_install(self._core, self._message)
 
     @property
     def refused_bytes(self) -> int:
@@ -209,8 +233,8 @@ class SnapshotReceiving:
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         """Handles a chunk from the leader. An empty chunk asks for the offset at which to start. Raises DiskClosed
         if this node's disk queue has failed or is closed."""
-        run_aside, storage = self._node.disk.run_aside, self._storage
-        if not snapshotting.would_install(self._node.core, chunk.message):
+        run_aside, storage = self._disk.run_aside, self._storage
+        if not snapshotting.would_install(self._core, chunk.message):
             return await self._pass_to_core(chunk.message, 0)
         self._message = chunk.message
         if self._copy is not None and self._copy.snapshot_id == chunk.snapshot_id:
@@ -248,12 +272,12 @@ class SnapshotReceiving:
         storage = self._storage
         if not chunk.offset:
             later_bytes = max(0, chunk.size - storage.snapshot_sizes()[0])
-            if not self._node.disk_limits.has_space(chunk.size - storage.reusable_bytes(), later_bytes):
+            if not self._condition.disk_limits.has_space(chunk.size - storage.reusable_bytes(), later_bytes):
                 raise DiskFull("the snapshot does not fit")
         return storage.receive_snapshot(chunk.snapshot_id, chunk.offset, chunk.data, chunk.checksum)
 
     async def _read_start(self, start: SnapshotStart, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        manifest = await self._node.disk.run_aside(partial(start.add, chunk))
+        manifest = await self._disk.run_aside(partial(start.add, chunk))
         if manifest is None and start.size() < chunk.size:
             return SnapshotChunkReply(start.size())
         self._start = None
@@ -263,7 +287,7 @@ class SnapshotReceiving:
 
     def _may_give_up(self, chunk: SnapshotChunk) -> bool:
         """Returns True if the manifest of this snapshot may prove that payload files are unnecessary."""
-        files, core = self._storage.payloads, self._node.core
+        files, core = self._storage.payloads, self._core
         is_same_group = snapshotting.is_of_this_group(core, chunk.message.snapshot)
         is_new = self._given_up != (chunk.snapshot_id, files.index)
         return bool(files.file_bytes) and is_new and is_same_group and snapshotting.would_install(core, chunk.message)
@@ -297,7 +321,7 @@ class SnapshotReceiving:
     async def _install(self, copy: PayloadCopy, chunk: SnapshotChunk) -> SnapshotChunkReply:
         self._copy = None
         if copy.damaged:
-            logger.warning("the leader's snapshot has damaged payloads", group=self._node.group, count=copy.damaged)
+            logger.warning("the leader's snapshot has damaged payloads", group=self._config.group, count=copy.damaged)
         # Another snapshot may arrive before the core has handled this one.
         with self._keeper.hold(copy.manifest):
             return await self._pass_to_core(replace(chunk.message, snapshot=copy.meta), chunk.size)
@@ -308,28 +332,28 @@ class SnapshotReceiving:
         if copy is not None:
             copy.cancel()
             # If the node has caught up in another way, its own snapshot may have the same name.
-            if copy.meta.index > self._node.core.log.commit_index:
-                discarded = self._node.disk.run_aside(partial(self._storage.discard_snapshot, copy.meta))
+            if copy.meta.index > self._core.log.commit_index:
+                discarded = self._disk.run_aside(partial(self._storage.discard_snapshot, copy.meta))
                 discarded.add_done_callback(asyncio.Future.exception)
 
     def maybe_end_copy(self) -> None:
         """Stops fetching payloads if the node has caught up without the snapshot."""
-        if self._copy is not None and self._copy.meta.index <= self._node.core.log.commit_index:
+        if self._copy is not None and self._copy.meta.index <= self._core.log.commit_index:
             self._abandon_copy()
 
     def _reject_for_space(self, size: int) -> SnapshotChunkReply:
         if not self._no_space_bytes:
-            logger.warning("no disk space for the leader's snapshot", group=self._node.group, bytes=size)
+            logger.warning("no disk space for the leader's snapshot", group=self._config.group, bytes=size)
         self._no_space_bytes = size
         return SnapshotChunkReply(0, refusal="the follower has no disk space for the snapshot")
 
     def _on_space_available(self) -> None:
         if self._no_space_bytes:
             self._no_space_bytes = 0
-            logger.info("there is disk space for the leader's snapshot again", group=self._node.group)
+            logger.info("there is disk space for the leader's snapshot again", group=self._config.group)
 
     async def _pass_to_core(self, message: InstallSnapshot, next_offset: int) -> SnapshotChunkReply:
-        reply = await self._node.call(message, self._node.config.request_timeout_ms / 1000)
+        reply = await self._call(message, self._config.request_timeout_ms / 1000)
         if isinstance(reply, InstallSnapshotReply | AppendEntriesReply):
             return SnapshotChunkReply(next_offset, reply)
         return SnapshotChunkReply(next_offset, refusal="the follower did not reply in time")

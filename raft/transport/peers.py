@@ -23,7 +23,7 @@ from mufakat_server.common.wire import WireError
 from ..admission import trust
 from ..admission.messages import EMPTY, OTHER_CLUSTER, JoinReply, JoinRequest
 from ..core.types import Configuration, NodeId
-from ..hooks import CONFIGURATION_TOPIC, TIMEOUTS_TOPIC
+from ..events import CONFIGURATION_TOPIC, TIMEOUTS_TOPIC
 from ..messaging.peer_messages import (
     Beacon,
     MemberChange,
@@ -180,6 +180,9 @@ class Peers:
             if is_readable and link.connected and not link.waiting.lanes[REPORTS, False].size:
                 link.send(REPORTS, Beacon(self.identity.node, peer, b"", body))
                 link.flush()
+
+    def refusals(self) -> dict[NodeId, str]:
+        return {peer: link.refusal for peer, link in self.links.items() if link.refusal}
 
     def knows_group_ids(self, peer: NodeId) -> bool:
         """Returns True if `peer` is connected and its release supports group identities."""

@@ -31,7 +31,7 @@ from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX, WireError
 
-from ..admission import joining, trust
+from ..admission import trust
 from ..admission.group_identity import described_group_id
 from ..core.messages import (
     AppendEntries,
@@ -44,7 +44,6 @@ from ..core.messages import (
 )
 from ..core.types import NodeId
 from ..errors import RaftError
-from ..group import leadership
 from ..messaging.peer_messages import Beacon
 from ..node.node import RaftNode
 from ..state_machine import VERSION_0
@@ -187,7 +186,7 @@ class PeerListener:
     async def start_transfer(self, request: web.Request) -> web.Response:
         node, _ = self._accepting_node(request)
         successor = await self._read(request, decode_transfer)
-        return self._answer(encode_transfer_reply(leadership.start_transfer(node, successor)))
+        return self._answer(encode_transfer_reply(node.leadership.start_transfer(successor)))
 
     async def inquire(self, request: web.Request) -> web.Response:
         node, _ = self._accepting_node(request)
@@ -204,7 +203,7 @@ class PeerListener:
         # Only a release of log version 0 omits this header. Such a node is rejected and told to upgrade.
         is_version0 = GROUP_IDS_HEADER not in request.headers
         known = VERSION_0 if is_version0 else claims.known
-        reply = await joining.answer(node, asked, group_id, known=known)
+        reply = await node.join_responder.answer(asked, group_id, known=known)
         response = self._answer(encode_admission_reply(reply, to_version0=is_version0))
         if reply.invites:
             response.headers[INVITES_HEADER] = "1"
@@ -285,7 +284,7 @@ class PeerListener:
         node = self._node(request)
         if not self._accepts(node, peer, claims):
             raise self._refusal(peer)
-        if not node.admitted:
+        if not node.condition.admitted:
             raise web.HTTPServiceUnavailable(text="this node has not joined the group yet")
         self._maybe_learn_cluster(node, peer, claims)
         return node, claims
@@ -299,11 +298,11 @@ class PeerListener:
     def _may_stream(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> bool:
         """A stream carries both requests and replies, so either kind is a reason to accept it."""
         may_reply = peer in node.core.configuration.members and claims.verdicts(node, peer)[1]
-        return may_reply or not node.admitted or self._accepts(node, peer, claims)
+        return may_reply or not node.condition.admitted or self._accepts(node, peer, claims)
 
     def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> None:
         """Adopts the sender's cluster id if this node has none yet and the sender is the group's leader."""
-        if node.admitted and peer == node.core.state.leader:
+        if node.condition.admitted and peer == node.core.state.leader:
             self._cluster.maybe_learn(claims.cluster)
 
     def _node(self, request: web.Request) -> RaftNode:

@@ -18,6 +18,7 @@ from .layouts import json_of
 from .local.change_feed import GapReason
 from .local.coherence import Coherence
 from .local.lines import LocalLine
+from .local.parts import local_cache
 from .replicated.directory import State
 from .replicated.line import Line
 
@@ -300,5 +301,5 @@ def answer_to_hit(
     if cached:
         return Raw(cached)
     assert held.line is not None, "a hit has its line"
-    answer = build(noting_size(call, hit_of(call.context.parts[Coherence], held.line)))
+    answer = build(noting_size(call, hit_of(local_cache(call.context).coherence, held.line)))
     return answer if call.has_large_answer else Raw(held.keep(slot, encode(answer)))

@@ -15,7 +15,7 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ
 from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get
 from mufakat_server.services.base.api.search import SLICE_SIZE, batches
-from mufakat_server.services.base.node.slow_commands import SlowCommand, SlowCommands
+from mufakat_server.services.base.node.slow_commands import SlowCommand
 
 from . import GROUP
 from .databases import stored_prefixes
@@ -107,7 +107,7 @@ async def slowlog(call: Call, body: SlowLogQuery) -> SlowLog:
 
     A token with prefixes sees only its own commands.
     """
-    log = call.context.parts.get(SlowCommands)
+    log = call.context.redis_port.slow_log
     entries = [] if log is None else log.visible_to(call.token)
     return SlowLog(
         node=call.context.node_id,

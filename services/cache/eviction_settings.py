@@ -14,9 +14,9 @@ from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP
+from .replica import CacheReplica
 from .replicated.commands import SetEviction
 from .replicated.eviction import PERMANENT_EVICTED_TOPIC
 from .replicated.eviction_policies import PolicyName
@@ -90,7 +90,7 @@ async def set_policy(call: Call[CacheMachine], name: str) -> SetEvictionResult:
     return result
 
 
-async def set_initial_policy(context: NodeContext, node: Replica[CacheMachine]) -> None:
+async def set_initial_policy(context: NodeContext, node: CacheReplica) -> None:
     """Proposes the policy of this node's settings, until the cache has a policy."""
     name = context.settings.cache_initial_eviction
     while name and not node.machine.inner.store.is_policy_set:
@@ -100,7 +100,7 @@ async def set_initial_policy(context: NodeContext, node: Replica[CacheMachine]) 
         await asyncio.sleep(POLL_S)
 
 
-def watch_evictions(context: NodeContext, node: Replica[CacheMachine]) -> None:
+def watch_evictions(context: NodeContext, node: CacheReplica) -> None:
     metrics, log = context.metrics, SparseLog(logger)
 
     def on_permanent_evicted(event: None) -> None:

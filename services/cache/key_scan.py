@@ -10,7 +10,7 @@ from math import inf
 
 from mufakat_server.services.base.api.call import Call
 
-from .local.coherence import Coherence
+from .local.parts import local_cache
 from .reading import barrier, wait_released, wait_settled
 from .replicated.line import Line, Transition
 from .replicated.machine import CacheMachine
@@ -26,7 +26,7 @@ class KeyScan:
     def __init__(self, call: Call[CacheMachine]) -> None:
         self._call = call
         self._node = call.node()
-        self._coherence = call.context.parts[Coherence]
+        self._coherence = local_cache(call.context).coherence
         #: No node serves the lines that had expired at this cluster time. Set when the listing meets such a line.
         self._time_ms = -inf
 

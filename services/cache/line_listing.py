@@ -23,6 +23,7 @@ from .databases import ESCAPE, key_in, stored_prefixes
 from .layouts import type_of
 from .local.invalidations import pending_of
 from .reading import wait_settled
+from .replica import replica_of
 from .replicated.line import Line
 from .replicated.machine import CacheMachine
 from .replicated.store import LineStore
@@ -61,7 +62,7 @@ def _shown(name: str) -> str:
 
 
 async def _with_pending(context: NodeContext, rows: list[Row]) -> list[Row]:
-    pending = await pending_of(context.nodes[GROUP], [row.key for row in rows])
+    pending = await pending_of(replica_of(context), [row.key for row in rows])
     for row, nodes in zip(rows, pending, strict=True):
         row.pending = nodes
     return rows

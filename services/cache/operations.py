@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.history import Rates
-from mufakat_server.raft.hooks import RESTORED_TOPIC, ServiceHooks
+from mufakat_server.raft.events import RESTORED_TOPIC
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.services.base.api.answers import NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import NO_NAMES, Event, Operations, fields, get, post
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, answers, bodies
 from .bodies import ONE_KEY, keys_in
@@ -37,17 +37,20 @@ from .local.history import PrefixHistory
 from .local.invalidations import Invalidations
 from .local.lines import make_local_lines
 from .local.outages import Outages
+from .local.parts import LocalCache, local_cache
 from .local.renewals import Renewals
 from .local.sharing import Sharing
 from .local.uses import UseReporter
+from .local.write_batcher import WriteBatcher
 from .reading import find, read_many, read_one, read_rows
+from .replica import CacheReplica
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from .replicated.expiry_and_invalidation import INVALIDATED_TOPIC
 from .replicated.line import Invalidated as InvalidatedLines
 from .replicated.machine import CacheMachine
 from .replicated.results import ConditionalWriteResult
 from .watching import EVENTS, watch_changes
-from .writing import WriteBatcher, write
+from .writing import write
 
 _KEY = {"key": "user:42"}
 _VALUE = {"name": "Arya"}
@@ -62,33 +65,34 @@ class CommitResult(ConditionalWriteResult):
     deleted: int
 
 
-def attach(context: NodeContext, node: Replica[CacheMachine]) -> ServiceHooks:
+def attach(context: NodeContext, node: CacheReplica) -> ServiceHooks:
     """Sets up the node's local cache and the leader's tracking of invalidations. Runs before any entry is applied."""
-    coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_local_lines(context.settings))
+    coherence = Coherence(node, context.metrics, held=make_local_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
-    context.parts[Sharing] = Sharing(context, node)
-    context.parts[UseReporter] = UseReporter(node, coherence.uses, context.background)
-    context.parts[WriteBatcher] = WriteBatcher(context)
     invalidations = Invalidations(node, context.metrics.cache_invalidation_wait_seconds.labels())
-    _attach_parts(context, node, coherence)
+    local = context.services.cache = LocalCache(
+        coherence=coherence,
+        sharing=Sharing(context, node, coherence),
+        use_reporter=UseReporter(node, coherence.uses, context.background),
+        write_batcher=WriteBatcher(context, coherence),
+        fills=FillCoordinator(node, f"{context.node_id}:{context.boot}", context.background),
+        changes=Changes(node, context.metrics.cache_watch_gaps_total.labels()),
+        renewals=Renewals(node, context.background),
+        history=PrefixHistory(node),
+        outages=Outages(context, node),
+    )
+    _register_metrics(context, node, local)
     watch_evictions(context, node)
-    outages = context.parts[Outages] = Outages(context, node)
-    fills, renewals, changes = context.parts[FillCoordinator], context.parts[Renewals], context.parts[Changes]
     return ServiceHooks(
-        count_waiting=lambda: fills.waiting + renewals.count + len(changes),
+        count_waiting=lambda: local.fills.waiting + local.renewals.count + len(local.changes),
         withheld=invalidations,
         answer=invalidations.answer,
-        opening=outages,
+        opening=local.outages,
     )
 
 
-def _attach_parts(context: NodeContext, node: Replica[CacheMachine], coherence: Coherence) -> None:
-    """Sets up the handling of reads that wait for a missing value, the handling of watches, and the metrics."""
-    metrics = context.metrics
-    asker = f"{context.node_id}:{context.boot}"
-    fills = context.parts[FillCoordinator] = FillCoordinator(node, asker, context.background)
-    changes = context.parts[Changes] = Changes(node, metrics.cache_watch_gaps_total.labels())
-    context.parts[Renewals] = Renewals(node, context.background)
+def _register_metrics(context: NodeContext, node: CacheReplica, local: LocalCache) -> None:
+    metrics, coherence, fills, changes = context.metrics, local.coherence, local.fills, local.changes
     metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), fills.owed)])
     metrics.cache_fill_leases.watch(lambda: [((), coherence.store.statistics().fill_leases)])
     metrics.cache_fill_waiting.watch(lambda: [((), fills.waiting)])
@@ -97,8 +101,7 @@ def _attach_parts(context: NodeContext, node: Replica[CacheMachine], coherence: 
     metrics.cache_watching.watch(lambda: [((), len(changes))])
     hits, misses = metrics.cache_hit_total.labels(), metrics.cache_miss_total.labels()
     context.history.watch(("cache.hits_per_s", "cache.misses_per_s"), Rates(lambda: (hits.value, misses.value)))
-    history = context.parts[PrefixHistory] = PrefixHistory(node)
-    context.history.follow(history.take_sample)
+    context.history.follow(local.history.take_sample)
 
     def on_invalidated(invalidated: InvalidatedLines) -> None:
         metrics.cache_invalidated_total.add(invalidated.lines)
@@ -166,7 +169,7 @@ async def renew(call: Call[CacheMachine], body: bodies.RenewBody) -> answers.Ren
     the lease ends two seconds later, unless it is renewed again.
     """
     key, lease_ms = bodies.key_of(call.context, body.key), bodies.lease_ms_of(body)
-    left_ms = await call.context.parts[Renewals].renew(
+    left_ms = await local_cache(call.context).renewals.renew(
         key, body.lease, lease_ms=lease_ms, wait_s=body.wait, deadline_ms=call.deadline_ms
     )
     return answers.LeaseEnded() if left_ms is None else answers.Renewed(lease_expires_in_s=left_ms / 1000)
@@ -276,7 +279,7 @@ async def invalidate(call: Call[CacheMachine], body: bodies.InvalidateBody) -> a
     """
     command = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
     node = call.node()
-    call.context.parts[WriteBatcher].close()
+    local_cache(call.context).write_batcher.close()
     # With `exact`, the reported count omits expired and already invalidated lines. Set it if all nodes support it.
     exact = node.machine.version >= Invalidate.FIELDS_SINCE["exact"]
     return done_of(await call.replicate_at(node, replace(command, exact=exact), command), answers.Invalidated)
@@ -295,7 +298,9 @@ async def elements(call: Call[CacheMachine], body: bodies.ElementsQuery) -> answ
     """
     key = bodies.key_of(call.context, body.key)
     check_cursor(body.cursor)
-    row = call.context.parts[Coherence].store.line(key) if body.stale_ok else (await read_rows(call, [key]))[key]
+    row = (
+        local_cache(call.context).coherence.store.line(key) if body.stale_ok else (await read_rows(call, [key]))[key]
+    )
     stale = body.stale_ok or UNSET
     if row is None or isinstance(row.value, bytes) or row.value.kind == BITMAP:
         return answers.NoCollection(stale=stale)

@@ -33,9 +33,9 @@ from .answers import Found, Item, hit_of, item_of
 from .bodies import KeysBody, ReadBody, key_of, lease_ms_of
 from .layouts import json_of
 from .local.coherence import Coherence
-from .local.filling import FillCoordinator
 from .local.lines import LocalLine
-from .local.sharing import Sharing
+from .local.parts import local_cache
+from .replica import replica_of
 from .replicated.collection import Collection
 from .replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
 from .replicated.line import Line
@@ -70,7 +70,7 @@ def find(call: Call[CacheMachine], asked: ReadBody) -> LocalLine | None:
     """Returns the line if the read is a local hit, otherwise None. Raises `ApiError` (400, 403) for a bad request."""
     context = call.context
     _check_lease_read(call, asked)
-    held = context.parts[Coherence].hit(asked.key)
+    held = local_cache(context).coherence.hit(asked.key)
     if held is not None:
         context.metrics.served.cache_reads += 1
         context.metrics.cache_hit_total.add()
@@ -81,7 +81,7 @@ async def read_one(call: Call[CacheMachine], asked: ReadBody) -> Found:
     """Reads a key for which `find` had no local hit. Returns the result with `val` as raw JSON."""
     context = call.context
     key = key_of(context, asked.key)
-    coherence = context.parts[Coherence]
+    coherence = local_cache(context).coherence
     if asked.uses_fill_lease:
         result = await _read_with_lease(call, asked, key)
     elif asked.stale_ok:
@@ -89,7 +89,7 @@ async def read_one(call: Call[CacheMachine], asked: ReadBody) -> Found:
     elif lines := await _read_shared(call, coherence, [key]):
         result = _found(coherence, lines[key])
     else:
-        context.parts[Sharing].count_remote_reads()
+        local_cache(context).sharing.count_remote_reads()
         if await _absent(call, coherence, [key]):
             result = _ABSENT
         else:
@@ -97,7 +97,7 @@ async def read_one(call: Call[CacheMachine], asked: ReadBody) -> Found:
     _count_reads(context, [result])
     if "lease" in result:
         # Register an undo, so that another caller gets the fill lease if this response cannot be delivered.
-        call.undo = partial(context.parts[FillCoordinator].undo, key, result["lease"])
+        call.undo = partial(local_cache(context).fills.undo, key, result["lease"])
     return result
 
 
@@ -105,7 +105,7 @@ async def read_many(call: Call[CacheMachine], asked: KeysBody) -> list[Item]:
     """Reads several keys atomically. Raises `ApiError` (413) if the values are too large in total."""
     context = call.context
     keys = [key_of(context, key, "keys") for key in asked.keys]
-    coherence = context.parts[Coherence]
+    coherence = local_cache(context).coherence
     if lines := await _read_shared(call, coherence, keys):
         results = {key: _found(coherence, line, len(keys)) for key, line in lines.items()}
     else:
@@ -148,7 +148,7 @@ Row = Line | SupersededLine
 
 async def read_rows(call: Call[CacheMachine], keys: Sequence[str]) -> Mapping[str, Row | None]:
     """Reads the keys atomically. A missing key maps to None."""
-    coherence = call.context.parts[Coherence]
+    coherence = local_cache(call.context).coherence
     if lines := await _read_shared(call, coherence, keys):
         _count_reads(call.context, [_ABSENT if line is None else _HELD for line in lines.values()])
         return lines
@@ -172,7 +172,7 @@ async def _read_shared(call: Call[CacheMachine], coherence: Coherence, keys: Seq
         return {}
     lines, index = read
     coherence.shared_reads += 1
-    if index > call.node().released_index():
+    if index > replica_of(call.context).released_index():
         await wait_released(call, index)
     return lines
 
@@ -184,7 +184,7 @@ def _found(coherence: Coherence, line: Line | None, share: int = 1) -> Found:
 async def _read_through_log(call: Call[CacheMachine], coherence: Coherence, keys: list[str]) -> dict[str, ReadResult]:
     """Reads keys that had no local hit."""
     if keys:
-        call.context.parts[Sharing].count_remote_reads()
+        local_cache(call.context).sharing.count_remote_reads()
     results = dict.fromkeys(await _absent(call, coherence, keys), _NOT_FILLED)
     missing = [key for key in keys if key not in results]
     step = min(KEYS_MAX, 1 + FILLED_CHARACTERS_MAX // (1 + max(map(len, missing), default=0)))
@@ -200,7 +200,7 @@ async def _read_together(
     """Reads keys again, all from one state of the replica. Call this after `_read_through_log`, which has made the
     replica current. Returns nothing if the leader may run an older release."""
     await wait_settled(call, keys)
-    node, store = call.node(), coherence.store
+    node, store = replica_of(call.context), coherence.store
     if node.machine.version < ORDERED_SINCE:
         return {}
     lines = {key: store.line(key) for key in keys}
@@ -223,7 +223,7 @@ async def wait_settled(call: Call[CacheMachine], keys: Iterable[str] | None = No
     Raises:
         RaftError: the log has stopped.
     """
-    node, since_ms = call.node(), call.node().now_ms()
+    node, since_ms = replica_of(call.context), replica_of(call.context).now_ms()
     while unsettled := node.machine.inner.store.unsettled:
         if keys is not None and unsettled.keys().isdisjoint(keys):
             return
@@ -238,7 +238,7 @@ async def wait_released(call: Call[CacheMachine], index: int) -> None:
     Raises:
         RaftError: no leader has confirmed this in time.
     """
-    node, settings = call.node(), call.context.settings
+    node, settings = replica_of(call.context), call.context.settings
     if node.machine.version < ORDERED_SINCE:
         await barrier(call)
         return
@@ -252,8 +252,8 @@ async def wait_released(call: Call[CacheMachine], index: int) -> None:
 
 async def barrier(call: Call[CacheMachine]) -> int:
     """Returns the current cluster time, once no node can serve a line that was removed or has expired by then."""
-    if call.node().machine.version < Barrier.SINCE:
-        return call.node().cluster_time_ms()
+    if replica_of(call.context).machine.version < Barrier.SINCE:
+        return replica_of(call.context).cluster_time_ms()
     return (await _replicate_read(call, Barrier()))["time_ms"]
 
 
@@ -288,8 +288,8 @@ def _check_lease_read(call: Call[CacheMachine], asked: ReadBody) -> None:
 async def _read_with_lease(call: Call[CacheMachine], asked: ReadBody, key: str) -> Found:
     """Reads a key. If the key is missing, takes its fill lease or waits for the lease holder."""
     context = call.context
-    lines = context.parts[FillCoordinator]
-    claim = call.choose_key(call.node(), partial(lines.is_claimed_by, key)) or ""
+    lines = local_cache(context).fills
+    claim = call.choose_key(replica_of(call.context), partial(lines.is_claimed_by, key)) or ""
     result = await lines.read(
         key,
         lease_ms=lease_ms_of(asked),
@@ -299,9 +299,9 @@ async def _read_with_lease(call: Call[CacheMachine], asked: ReadBody, key: str) 
         fill=asked.fill,
     )
     if result["hit"]:
-        context.parts[Sharing].count_remote_reads()
-        return _filled(context.parts[Coherence], key, result)
-    left_s = max(0, result["lease_expires_ms"] - call.node().cluster_time_ms()) / 1000
+        local_cache(context).sharing.count_remote_reads()
+        return _filled(local_cache(context).coherence, key, result)
+    left_s = max(0, result["lease_expires_ms"] - replica_of(call.context).cluster_time_ms()) / 1000
     found: Found
     if "lease" in result:
         found = {**_ABSENT, "lease": result["lease"], "lease_expires_in_s": left_s}

@@ -62,11 +62,11 @@ class LimitsByVersion(Struct, frozen=True):
 
 def limits_of(context: NodeContext) -> RequestLimits:
     """Returns the limits that apply now. They change when the cache reaches `LARGE_REQUESTS_SINCE`."""
-    both = context.parts.get(LimitsByVersion)
-    if both is None:
+    both = context.services.cache_limits
+    if not isinstance(both, LimitsByVersion):
         settings = context.settings
         both = LimitsByVersion(_build(settings, is_old=False), _build(settings, is_old=True))
-        context.parts[LimitsByVersion] = both
+        context.services.cache_limits = both
     node = context.nodes.get(GROUP)
     return both.old if node is not None and node.machine.version < LARGE_REQUESTS_SINCE else both.current
 

@@ -26,8 +26,9 @@ from mufakat_server.services.base.api.operation import Event
 
 from .answers import Changed, End, Missed, Ready
 from .bodies import WatchQuery, key_of
-from .local.change_feed import EVENTS_PER_SLICE_MAX, LAST_NUMBER, Change, Changes, Gap, Position, Watcher
-from .local.coherence import Coherence
+from .local.change_feed import EVENTS_PER_SLICE_MAX, LAST_NUMBER, Change, Gap, Position, Watcher
+from .local.parts import local_cache
+from .replica import replica_of
 from .replicated.directory import Directory, State
 
 #: Idle time after which a heartbeat is sent.
@@ -55,7 +56,7 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
         raise bad_request("Provide exactly one of `key` and `prefix`.")
     key = None if query.key is None else key_of(context, query.key)
     since = position_of(query.since)
-    changes = context.parts[Changes]
+    changes = local_cache(context).changes
     # A watch with `since` spends about 1 ms scanning earlier changes, and many clients may reconnect at once. To
     # keep the node responsive, let only one such watch start per event loop iteration.
     await changes.loop_budget.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
@@ -92,7 +93,7 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
 
 async def _wait_for_sharers(call: Call, index: int) -> None:
     """Waits until no sharer lacks the entry. A client may react to its event with a first read at any node."""
-    node, needed = call.node(), call.context.parts[Coherence].shared_up_to(index)
+    node, needed = replica_of(call.context), local_cache(call.context).coherence.shared_up_to(index)
     if needed > node.released_index() and node.closed is None:
         # After this time, a node that lacks the entry has no lease.
         with suppress(TimeoutError):
@@ -119,7 +120,7 @@ async def _check_position(call: Call, watcher: Watcher) -> None:
     """
     while watcher.ended is None:
         if await _is_current(call):
-            call.context.parts[Changes].check_position(watcher)
+            local_cache(call.context).changes.check_position(watcher)
             return
 
 

@@ -42,6 +42,7 @@ from .answers import (
     in_seconds,
 )
 from .local.history import LockHistory
+from .local.parts import LocalLocks, local_locks
 from .local.recent_deadlocks import Deadlocks, visible_steps
 from .local.waiting import LockWaits
 from .local.watching import LockWatches
@@ -77,9 +78,9 @@ lock = Operations(GROUP)
 
 def attach(context: NodeContext, node: Replica[LockMachine]) -> ServiceHooks:
     """Sets up the local lock state of a node: waiting requests, recent deadlocks and metrics."""
-    waits = context.parts[LockWaits] = LockWaits(node, context.waiter_prefix, context.background)
-    context.parts[Deadlocks] = Deadlocks(node)
-    watches = context.parts[LockWatches] = LockWatches(node)
+    waits = LockWaits(node, context.waiter_prefix, context.background)
+    deadlocks = Deadlocks(node)
+    watches = LockWatches(node)
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), waits.cancelling)])
     context.metrics.locks_held.watch(lambda: [((), waits.machine.statistics().locks_held)])
     context.metrics.lock_waiters.watch(lambda: [((), waits.machine.statistics().waiters)])
@@ -89,8 +90,9 @@ def attach(context: NodeContext, node: Replica[LockMachine]) -> ServiceHooks:
         return found.locks_held, found.waiters
 
     context.history.watch(("lock.held", "lock.waiting"), held_and_waiting)
-    history = context.parts[LockHistory] = LockHistory(node)
+    history = LockHistory(node)
     context.history.follow(history.take_sample)
+    context.services.lock = LocalLocks(waits, deadlocks, watches, history)
     return ServiceHooks(count_waiting=lambda: waits.waiting + watches.count)
 
 
@@ -111,7 +113,7 @@ async def acquire(call: Call[LockMachine], body: bodies.AcquireBody) -> Granted 
     if command.value and call.node().machine.limits.room is not None:
         await _check_value(call, command)
     if command.wait_ms:
-        result = await context.parts[LockWaits].acquire(call, command)
+        result = await local_locks(context).waits.acquire(call, command)
     else:
         result = await call.replicate(command)
     if result["ok"]:
@@ -148,7 +150,7 @@ async def acquire_many(call: Call[LockMachine], body: bodies.AcquireManyBody) ->
     context = call.context
     command = bodies.acquire_many_of(body, context)
     if command.wait_ms:
-        result = await context.parts[LockWaits].acquire(call, command)
+        result = await local_locks(context).waits.acquire(call, command)
     else:
         result = await call.replicate(command)
     if result["ok"]:
@@ -302,7 +304,7 @@ async def watch(call: Call[LockMachine], body: bodies.WatchQuery) -> AsyncIterat
     1,000 events behind, misses the changes in between.
     """
     key = bodies.key_of(body, call.context)
-    async with aclosing(call.context.parts[LockWatches].events(call, key, body.since)) as events:
+    async with aclosing(local_locks(call.context).watches.events(call, key, body.since)) as events:
         async for batch in events:
             yield batch
 
@@ -333,7 +335,7 @@ async def graph(call: Call[LockMachine], body: bodies.GraphQuery) -> Graph:
     else:
         result = machine.waited_for(body.after, body.limit, call.prefixes)
     now_ms = _now_ms(call)
-    deadlocks = call.context.parts[Deadlocks].to_answer(now_ms, call.prefixes)
+    deadlocks = local_locks(call.context).deadlocks.to_answer(now_ms, call.prefixes)
     return msgspec.convert({**in_seconds(result, now_ms), "deadlocks": deadlocks}, Graph)
 
 

@@ -64,7 +64,7 @@ async def last_backups(call: Call, body: GroupQuery) -> LastBackups:
     """
     context = call.context
     times_ms = {group: await last_backup_ms(context, group) for group in requested_groups(call, body.group)}
-    now_ms = context.wall_clock.now_ms()
+    now_ms = context.host_state.wall_clock.now_ms()
     groups = {
         group: None if at_ms is None else LastBackup(at_ms / 1000, (now_ms - at_ms) / 1000)
         for group, at_ms in times_ms.items()
@@ -79,7 +79,7 @@ async def record(call: Call, body: RecordBody) -> LastBackups:
     `mufakat backup` downloads with `record=false`, and calls this at each node when the file is complete.
     """
     group = single_group(call, body.group)
-    await record_backup(call.context, group, call.context.wall_clock.now_ms() - round(body.age_s * 1000))
+    await record_backup(call.context, group, call.context.host_state.wall_clock.now_ms() - round(body.age_s * 1000))
     return await last_backups(call, GroupQuery(group))
 
 

@@ -4,6 +4,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from mufakat_server.raft.capabilities import FullReplica
 from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.base.api.operation import Operation
@@ -15,7 +16,6 @@ from mufakat_server.services.base.replicated.machine import (
     Version0Machine,
     Version0Rules,
 )
-from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache import diagnostics, eviction_settings
 from mufakat_server.services.cache import operations as cache_operations
@@ -48,9 +48,9 @@ class Service:
     version0_machine: Callable[[], Version0Machine]
     operations: Iterable[Operation]
     #: Creates the service's local parts, gauges and listeners. Called once, when the Raft node is created.
-    attach: Callable[[NodeContext, Replica[Any]], ServiceHooks]
+    attach: Callable[[NodeContext, FullReplica[Any]], ServiceHooks]
     #: An optional background task. It may run as long as the node does.
-    chore: Callable[[NodeContext, Replica[Any]], Coroutine[Any, Any, None]] | None = None
+    chore: Callable[[NodeContext, FullReplica[Any]], Coroutine[Any, Any, None]] | None = None
     #: True if nodes cache values locally. The response to a write then waits until the old copies are invalid.
     has_leases: bool = False
 

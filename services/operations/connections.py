@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Iterator
 from heapq import nlargest
-from itertools import count
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
@@ -19,14 +18,6 @@ LISTED_MAX = 1_000
 NAME_LENGTH_MAX = 200
 
 operations = Operations()
-
-
-class ConnectionIds:
-    """Generates connection ids. They start at a different number after each restart, so that an old id cannot close
-    another client's connection. All ids are below 2**53, so JavaScript can represent them exactly."""
-
-    def __init__(self, boot: str) -> None:
-        self.numbers = count(1 + (int.from_bytes(boot.encode()) % 999_983) * 10**9)
 
 
 class ConnectionsQuery(Struct, forbid_unknown_fields=True):
@@ -112,7 +103,7 @@ def _searched_text(connection: OpenConnection) -> str:
 def _shown(context: NodeContext, connection: OpenConnection, now_s: float) -> ShownConnection:
     usage = connection.usage
     if not usage.id:
-        usage.id = next(context.parts.setdefault(ConnectionIds, ConnectionIds(context.boot)).numbers)
+        usage.id = next(context.operator.connection_ids)
     return ShownConnection(
         id=usage.id,
         address=usage.address,

@@ -6,10 +6,11 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from mufakat_server.services.base.node.parts import Parts
+from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.cancellations import PENDING_MAX
 from mufakat_server.services.base.replicated.limits import WhenFull
 from mufakat_server.services.cache.local import change_feed, coherence, filling, renewals, uses
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated import uploads
 from mufakat_server.services.cache.replicated.tables import (
     fill_leases,
@@ -19,10 +20,11 @@ from mufakat_server.services.cache.replicated.tables import (
     sender_results,
 )
 from mufakat_server.services.lock.local import watching
+from mufakat_server.services.lock.local.parts import local_locks
 from mufakat_server.services.lock.local.recent_deadlocks import REMEMBERED_MAX
-from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
-from mufakat_server.services.queue.local import consuming, waiting
+from mufakat_server.services.queue.local import waiting
+from mufakat_server.services.queue.local.parts import local_queues
 from mufakat_server.services.queue.moves.state import MOVES_MAX, MOVES_PER_QUEUE_MAX
 from mufakat_server.services.queue.replicated.limits import CONSUMERS_MAX, LABEL_BYTES_MAX, LABEL_BYTES_PER_QUEUE_MAX
 from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX
@@ -37,20 +39,21 @@ class FixedLimit(NamedTuple):
     what: str
     #: Returns the usage. None if the limit applies per item, or if the table is always full.
     usage: Callable[[Any], int] | None = None
-    #: The class of the node's local state that `usage` reads. By default, it reads the service's state machine.
-    part: type | None = None
+    #: Replaces `usage` for a table that is not replicated.
+    local_usage: Callable[[NodeContext], int] | None = None
 
     def value(self, machine: Any) -> int:
         return self.size if isinstance(self.size, int) else self.size(machine)
 
-    def used(self, machine: Any, parts: Parts) -> int | None:
-        source = machine if self.part is None else parts.get(self.part)
-        return None if self.usage is None or source is None else self.usage(source)
+    def used(self, machine: Any, context: NodeContext) -> int | None:
+        if self.local_usage is not None:
+            return self.local_usage(context)
+        return None if self.usage is None else self.usage(machine)
 
 
-def _cancellations(usage: Callable[[Any], int], part: type) -> FixedLimit:
+def _cancellations(usage: Callable[[NodeContext], int]) -> FixedLimit:
     what = "Requests of disconnected clients that one node has yet to cancel. Older ones end by their timeout."
-    return FixedLimit("node_cancellations_max", PENDING_MAX, "forgets", what, usage, part)
+    return FixedLimit("node_cancellations_max", PENDING_MAX, "forgets", what, local_usage=usage)
 
 
 _LOCK = (
@@ -66,12 +69,11 @@ _LOCK = (
         watching.WATCHES_MAX,
         "rejects",
         "Watchers at one node.",
-        lambda watches: watches.count,
-        watching.LockWatches,
+        local_usage=lambda context: local_locks(context).watches.count,
     ),
     FixedLimit("node_watch_buffer_max", watching.BUFFERED_MAX, "evicts", "Unread changes of one watcher."),
     FixedLimit("node_deadlocks_max", REMEMBERED_MAX, "evicts", "Recent deadlocks that one node shows."),
-    _cancellations(lambda waits: waits.cancelling, LockWaits),
+    _cancellations(lambda context: local_locks(context).waits.cancelling),
 )
 
 _QUEUE = (
@@ -103,9 +105,9 @@ _QUEUE = (
     ),
     FixedLimit(
         "node_waiting_max", waiting.WAITING_MAX, "rejects",
-        "Consumers that wait at one node.", lambda lists: lists.waiting, waiting.WaitLists,
+        "Consumers that wait at one node.", local_usage=lambda context: local_queues(context).wait_lists.waiting,
     ),
-    _cancellations(len, consuming.UndeliveredMessages),
+    _cancellations(lambda context: len(local_queues(context).undelivered)),
 )  # fmt: skip
 
 _CACHE = (
@@ -147,14 +149,15 @@ _CACHE = (
     ),
     FixedLimit(
         "node_waiting_max", filling.WAITING_MAX, "rejects",
-        "Reads that wait for a fill at one node.", lambda fills: fills.waiting, filling.FillCoordinator,
+        "Reads that wait for a fill at one node.", local_usage=lambda context: local_cache(context).fills.waiting,
     ),
     FixedLimit(
         "node_renewals_max", renewals.OPEN_MAX, "rejects",
-        "Open renewals of fill leases at one node.", lambda renewals: renewals.count, renewals.Renewals,
+        "Open renewals of fill leases at one node.", local_usage=lambda context: local_cache(context).renewals.count,
     ),
     FixedLimit(
-        "node_watchers_max", change_feed.WATCHERS_MAX, "rejects", "Watchers at one node.", len, change_feed.Changes
+        "node_watchers_max", change_feed.WATCHERS_MAX, "rejects", "Watchers at one node.",
+        local_usage=lambda context: len(local_cache(context).changes),
     ),
     FixedLimit(
         "node_watch_history_max", change_feed.HISTORY_MAX, "evicts",
@@ -176,7 +179,7 @@ _CACHE = (
         "node_unreported_keys_max", uses.UNREPORTED_MAX, "evicts",
         "Keys whose reads this node has not reported for eviction yet. With more, the oldest reads do not count.",
     ),
-    _cancellations(lambda fills: fills.owed, filling.FillCoordinator),
+    _cancellations(lambda context: local_cache(context).fills.owed),
 )  # fmt: skip
 
 FIXED_LIMITS = {"lock": _LOCK, "queue": _QUEUE, "cache": _CACHE}

@@ -4,22 +4,22 @@ They use POST, because the first request for an item starts its recording (`comm
 only this node's samples, so they work without a leader.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from mufakat_server.common.names import Name, check_name
 from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
-from mufakat_server.common.telemetry.item_history import ItemHistory
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Operations, fields, post
+from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache.bodies import keys_in
-from mufakat_server.services.cache.local.history import PrefixHistory
+from mufakat_server.services.cache.local.parts import LocalCache, local_cache
 from mufakat_server.services.lock.bodies import LockBody, key_of
-from mufakat_server.services.lock.local.history import LockHistory
-from mufakat_server.services.queue.local.history import QueueHistory
+from mufakat_server.services.lock.local.parts import LocalLocks, local_locks
+from mufakat_server.services.queue.local.parts import LocalQueues, local_queues
 
 from .history import last_sample_at
 
@@ -63,7 +63,7 @@ async def lock_history(call: Call, body: LockBody) -> ItemSamples:
 
     The first request starts the recording. The columns are `holders` and `waiting`, at the end of each interval.
     """
-    return _samples(call, LockHistory, key_of(body, call.context))
+    return _samples(call, local_locks, key_of(body, call.context))
 
 
 @_queue.answers(
@@ -81,7 +81,7 @@ async def queue_history(call: Call, body: QueueHistoryBody) -> ItemSamples:
     are `ready`, `in_flight`, `delayed`, `dead`, `enqueued_per_s`, `delivered_per_s` and `acknowledged_per_s`.
     """
     name = check_name(body.queue, "queue", call.context.settings.name_bytes_max, is_new=False)
-    return _samples(call, QueueHistory, name)
+    return _samples(call, local_queues, name)
 
 
 @_cache.answers(
@@ -99,14 +99,16 @@ async def prefix_history(call: Call, body: PrefixHistoryBody) -> ItemSamples:
     `expired_per_s` and `evicted_per_s`. They count the changes of all nodes. `keys` includes expired keys that are
     not removed yet.
     """
-    return _samples(call, PrefixHistory, body.prefix)
+    return _samples(call, local_cache, body.prefix)
 
 
-def _samples(call: Call, kind: type[ItemHistory], name: str) -> ItemSamples:
+def _samples(
+    call: Call, local_of: Callable[[NodeContext], LocalLocks | LocalQueues | LocalCache], name: str
+) -> ItemSamples:
     context = call.context
     # This call raises if the node's data for the Raft group is damaged. Such a node has no history to return.
     call.node()
-    columns = context.parts[kind].request(name)
+    columns = local_of(context).history.request(name)
     ends_at = last_sample_at(context)
     return ItemSamples(node=context.node_id, seconds=INTERVAL_SECONDS, ends_at=ends_at, columns=columns)
 

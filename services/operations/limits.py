@@ -152,7 +152,7 @@ def _replicated(context: NodeContext, group: str) -> dict[str, ShownLimit]:
 def _fixed(context: NodeContext, group: str) -> dict[str, LimitUsage]:
     inner = context.nodes[group].machine.inner
     return {
-        each.name: LimitUsage(each.value(inner), each.used(inner, context.parts), each.what, each.when_full)
+        each.name: LimitUsage(each.value(inner), each.used(inner, context), each.what, each.when_full)
         for each in FIXED_LIMITS[group]
     } | _rooms(inner)
 

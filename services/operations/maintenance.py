@@ -31,25 +31,15 @@ from mufakat_server.services.base.node.environment import Environment
 from mufakat_server.services.base.node.exit_reasons import describe
 from mufakat_server.services.base.node.last_backup import record_backup
 from mufakat_server.services.base.replicated.machine import VERSION_0_CHUNK
-from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.version import VERSION
 
 from .groups import GroupQuery, OneGroup, single_group
 
-#: Maximum number of backups and hashes, in total, that run concurrently on one node.
-COPIES_MAX = 4
 BACKUP_CONTENT_TYPE = "application/vnd.mufakat.backup"
 HASH_BYTES = 16
 
 logger = get_logger("services.node.maintenance")
 operations = Operations()
-
-
-class Copies:
-    """Limits the number of state copies that a node reads concurrently."""
-
-    def __init__(self) -> None:
-        self.semaphore = asyncio.Semaphore(COPIES_MAX)
 
 
 class BackupQuery(OneGroup):
@@ -91,7 +81,9 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
         node, admin = context.nodes[group], context.admins[group]
         await node.read_index(call.deadline_ms)
         meta, chunks = _copy(admin)
-        head = BackupHead(context.wall_clock.now_ms(), group, context.node_id, VERSION, context.cluster.id)
+        head = BackupHead(
+            context.host_state.wall_clock.now_ms(), group, context.node_id, VERSION, context.host_state.cluster.id
+        )
         if node.machine.version == VERSION_0:
             chunks = chain((VERSION_0_CHUNK,), chunks)
         async with admin.keeping_payloads() as (manifest, in_memory):
@@ -101,7 +93,7 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
             async for piece in in_slices(chain(encoder.pages(), map(encoder.chunk, chunks))):
                 yield piece
             async for listed in in_slices(in_groups(listed_in_all(manifest), BACKUP_RECORD_BYTES)):
-                yield encoder.payloads(await _read_all(node, in_memory, listed))
+                yield encoder.payloads(await _read_all(call.context, node.group, in_memory, listed))
             yield encoder.end()
     if body.record:
         await record_backup(context, group, head.taken_ms)
@@ -164,11 +156,13 @@ async def hash_of(chunks: Iterator[bytes]) -> str:
     return digest.hexdigest()
 
 
-async def _read_all(node: Replica, in_memory: dict[int, Payload], listed: list[Listed]) -> list[Payload]:
-    found = await node.read_payloads([each for each in listed if each[0] not in in_memory])
+async def _read_all(
+    context: NodeContext, group: str, in_memory: dict[int, Payload], listed: list[Listed]
+) -> list[Payload]:
+    found = await context.admins[group].read_payloads([each for each in listed if each[0] not in in_memory])
     for key, _ in listed:
         if key not in in_memory and key not in found:
-            logger.error("a backup failed, because no node has supplied a payload", group=node.group, key=key)
+            logger.error("a backup failed, because no node has supplied a payload", group=group, key=key)
             raise refused("storage_failed", f"The payload of message {key} is damaged. Run `mufakat doctor`.")
     return [in_memory.get(key) or Payload(key, ref, found[key]) for key, ref in listed]
 
@@ -184,7 +178,7 @@ def _move_aside(environment: Environment, directory: Path) -> Path:
 
 def _copying(context: NodeContext, problem: str) -> asyncio.Semaphore:
     """Returns the semaphore for a copy of the state. Rejects the request with `problem` if it would have to wait."""
-    semaphore = context.parts.setdefault(Copies, Copies()).semaphore
+    semaphore = context.operator.copies
     if semaphore.locked():
         raise refused("overloaded", f"{problem}; wait for them to finish.")
     return semaphore

@@ -79,9 +79,9 @@ async def partition(call: Call, body: PartitionBody) -> Partitioned:
         )
     if body.delay_ms and body.at_next_write:
         raise bad_request("A delay begins at once. Give either `delay_ms` or `at_next_write`.")
-    assert context.partition is not None, "the client port opens after the start"
-    context.partition.start(body.seconds, at_next_write=body.at_next_write, delay_ms=body.delay_ms)
-    state = PartitionState(context.partition.is_active, body.seconds, body.delay_ms)
+    assert context.host_state.partition is not None, "the client port opens after the start"
+    context.host_state.partition.start(body.seconds, at_next_write=body.at_next_write, delay_ms=body.delay_ms)
+    state = PartitionState(context.host_state.partition.is_active, body.seconds, body.delay_ms)
     return Partitioned(node=context.node_id, partition=state)
 
 
@@ -89,7 +89,7 @@ async def partition(call: Call, body: PartitionBody) -> Partitioned:
 async def heal(call: Call, body: NodeBody) -> Healed:
     """End this node's partition or delay."""
     _check_node(call.context, body)
-    found = call.context.partition
+    found = call.context.host_state.partition
     return Healed(node=call.context.node_id, healed=found is not None and found.heal())
 
 
@@ -99,7 +99,7 @@ def _check_node(context: NodeContext, body: NodeBody) -> None:
 
 
 def partition_of(context: NodeContext) -> PartitionState | None:
-    found = context.partition
+    found = context.host_state.partition
     if found is None or (seconds_left := found.seconds_left) is None:
         return None
     return PartitionState(found.is_active, round(seconds_left, 1), found.delay_ms)

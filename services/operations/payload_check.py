@@ -13,6 +13,7 @@ from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.node.operator_state import LostMessage, PayloadCheck
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.queue import GROUP
 from mufakat_server.services.queue.replicated.machine import QueueMachine
@@ -26,25 +27,6 @@ operations = Operations()
 
 class CheckQuery(Struct, forbid_unknown_fields=True):
     group: Annotated[Literal["queue"], Meta(description="only this group has payload files")] = "queue"
-
-
-class LostMessage(Struct):
-    """A message whose payload no node has supplied. `queue` is null if the message was popped already."""
-
-    msg_id: str
-    queue: str | None
-    dead: bool
-
-
-class PayloadCheck(Struct):
-    running: bool
-    total_bytes: int = 0
-    checked_bytes: int = 0
-    restored: int = 0
-    damaged: int = 0
-    lost: list[LostMessage] = []
-    unreachable: list[str] = []
-    problem: str | None = None
 
 
 class LastPayloadCheck(Answer, kw_only=True):
@@ -71,9 +53,9 @@ async def check_payloads(call: Call, body: CheckQuery) -> LastPayloadCheck:
     if GROUP not in context.nodes and GROUP not in context.damaged:
         raise refused("not_ready", "This node has not started yet; retry shortly.")
     node: Replica[Any] = context.nodes[GROUP]
-    last = context.parts.get(PayloadCheck)
+    last = context.operator.payload_check
     if last is None or not last.running:
-        check = context.parts[PayloadCheck] = PayloadCheck(running=True)
+        check = context.operator.payload_check = PayloadCheck(running=True)
         context.background.start("check payloads", _run(node, context.admins[GROUP], check))
     return await payload_check(call, body)
 
@@ -81,7 +63,7 @@ async def check_payloads(call: Call, body: CheckQuery) -> LastPayloadCheck:
 @operations.answers("admin.payload_check", get("/admin/payload_check"), right="admin")
 async def payload_check(call: Call, body: CheckQuery) -> LastPayloadCheck:
     """Get the progress or the result of this node's last check of its payload files."""
-    return LastPayloadCheck(node=call.context.node_id, check=call.context.parts.get(PayloadCheck))
+    return LastPayloadCheck(node=call.context.node_id, check=call.context.operator.payload_check)
 
 
 async def _run(node: Replica[QueueMachine], admin: Administration, check: PayloadCheck) -> None:

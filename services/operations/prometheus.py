@@ -15,11 +15,10 @@ from prometheus_client.exposition import choose_encoder
 
 from mufakat_server.common.names import Name, check_name
 from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily, Row
-from mufakat_server.common.telemetry.metrics import RPC_OPERATIONS, Metrics, Sample, Scrape
+from mufakat_server.common.telemetry.metrics import Metrics, Sample, Scrape
 from mufakat_server.common.yielding import in_slices
-from mufakat_server.raft.core.types import NO_NODE, NodeId
-from mufakat_server.raft.hooks import CURRENT_TOPIC
-from mufakat_server.raft.reporting.observers import Observers
+from mufakat_server.raft.core.types import NO_NODE
+from mufakat_server.raft.events import CURRENT_TOPIC
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Operations, Text, get
@@ -142,13 +141,15 @@ def watch_host(context: NodeContext) -> None:
         return [((group,), group in found) for group in context.settings.groups]
 
     def free_bytes() -> Iterable[Row]:
-        return [] if context.disk_space is None else [((), context.disk_space.free_bytes)]
+        return [] if context.space.disk_space is None else [((), context.space.disk_space.free_bytes)]
 
     context.metrics.mufakat_group_refused.watch(lambda: unusable(is_too_new=False))
     context.metrics.mufakat_group_too_new.watch(lambda: unusable(is_too_new=True))
     context.metrics.mufakat_disk_free_bytes.watch(free_bytes)
-    context.metrics.mufakat_disk_margin_bytes.watch(lambda: [((), context.disk_margin_bytes)])
-    context.metrics.mufakat_sick.watch(lambda: [((it.node, it.cause), 1) for it in context.verdict.sick.values()])
+    context.metrics.mufakat_disk_margin_bytes.watch(lambda: [((), context.space.disk_margin_bytes)])
+    context.metrics.mufakat_sick.watch(
+        lambda: [((it.node, it.cause), 1) for it in context.host_state.verdict.sick.values()]
+    )
     context.metrics.mufakat_build_info.watch(lambda: [((VERSION,), 1)])
     context.metrics.mufakat_node_info.watch(lambda: [((context.node_id,), 1)])
 
@@ -185,27 +186,6 @@ def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
     metrics.mufakat_idempotency_forgotten_early_total.watch(forgotten)
     for node in nodes.values():
         node.subscribe(CURRENT_TOPIC, partial(start_counting, node))
-
-
-def link_observers(metrics: Metrics) -> Observers:
-    """Returns callbacks that record the RPC latency, round trips and dropped messages of peer links."""
-    rpc = {op: metrics.rpc_latency_seconds.labels(op).observe for op in RPC_OPERATIONS}
-    round_trips, dropped = metrics.mufakat_peer_round_trip_seconds, metrics.mufakat_peer_messages_dropped_total
-
-    def count_dropped(peer: NodeId, count: int) -> None:
-        dropped.labels(peer).value += count
-
-    return Observers(
-        rpc=lambda op, seconds: rpc[op](seconds),
-        round_trip=lambda peer, seconds: round_trips.labels(peer).observe(seconds),
-        dropped=count_dropped,
-    )
-
-
-def watch_links(metrics: Metrics, connected: Callable[[], Mapping[NodeId, bool]]) -> None:
-    metrics.mufakat_peer_connected.watch(lambda: [((peer,), is_up) for peer, is_up in connected().items()])
-    # Export a zero, so that the series exists before the first message is dropped.
-    metrics.mufakat_peer_messages_dropped_total.watch(lambda: [((peer,), 0) for peer in connected()])
 
 
 class _SingleMetric:

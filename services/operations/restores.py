@@ -121,7 +121,7 @@ async def finish_restore(call: Call, body: FinishBody) -> Restarting:
     for each, incoming in zip(body.restores, prepared, strict=True):
         if not incoming.is_prepared:
             raise refused("restore_refused", f"This node has not prepared the backup of `{each.group}` yet.")
-    call.context.parts[IncomingRestores].finish(prepared)
+    _of_process(call).finish(prepared)
     return Restarting(node=call.context.node_id)
 
 
@@ -158,7 +158,7 @@ def _restores(call: Call, group: str) -> IncomingRestores:
 
 
 def _of_process(call: Call) -> IncomingRestores:
-    restores = call.context.parts.get(IncomingRestores)
+    restores = call.context.operator.restores
     if restores is None:
         raise refused("restore_refused", "Only a node that `mufakat serve` has started can receive a backup.")
     return restores

@@ -214,7 +214,7 @@ async def health(call: Call, body: NoQuery) -> Health:
     context = call.context
     groups = {group: _group_health(context, node.status()) for group, node in _nodes(context)}
     flat = next(iter(groups.values()), GroupHealth(id=context.node_id, node=context.node_id))
-    return Health(**asdict(flat), cluster=context.reported_cluster_id, groups=groups)
+    return Health(**asdict(flat), cluster=context.host_state.reported_cluster_id, groups=groups)
 
 
 @operations.answers("node.livez", get("/livez"), names=NO_NAMES, right="public")
@@ -239,13 +239,15 @@ async def status(call: Call, body: NoQuery) -> Status:
     context = call.context
     statuses = {group: node.status() for group, node in _nodes(context)}
     pauses = context.loop_pauses.recent()
-    space = context.disk_space
-    memory = Memory(context.environment.resident_bytes(), context.memory_limit_bytes, context.memory_needed_bytes)
+    space = context.space.disk_space
+    memory = Memory(
+        context.environment.resident_bytes(), context.space.memory_limit_bytes, context.space.memory_needed_bytes
+    )
     now_s = context.environment.wall_us() / 1_000_000
     return Status(
         id=context.node_id,
         node=context.node_id,
-        cluster=context.reported_cluster_id,
+        cluster=context.host_state.reported_cluster_id,
         pid=os.getpid(),
         data_dir=context.data_dir,
         version=VERSION,
@@ -260,18 +262,21 @@ async def status(call: Call, body: NoQuery) -> Status:
         refused={group: each.problem for group, each in context.damaged.items() if not each.is_too_new},
         too_new={group: each.needs for group, each in context.damaged.items() if each.is_too_new},
         authentication=context.tokens.are_required,
-        disk=None if space is None else Disk(space.free_bytes, space.total_bytes, context.disk_margin_bytes),
+        disk=None if space is None else Disk(space.free_bytes, space.total_bytes, context.space.disk_margin_bytes),
         memory=memory if memory.limit_bytes else None,
         certificates=context.encryption.seconds_left(now_s),
         certificate_authorities=context.encryption.ca_seconds_left(now_s),
-        peer_refusals=context.peer_refusals(),
-        redis=redis_address_for(context.settings, call.authority) if context.serves_redis else None,
-        redis_problem=context.redis_problem,
+        peer_refusals=context.host_state.peer_refusals(),
+        redis=redis_address_for(context.settings, call.authority) if context.redis_port.is_open else None,
+        redis_problem=context.redis_port.problem,
         token_file_problem=context.token_file_problem or None,
         warnings=warnings(context, statuses),
         pauses=pauses,
         overload=overload_of(pauses, statuses.values()),
-        sick={id: SickNode(it.cause, it.problem, it.evidence, it.advice) for id, it in context.verdict.sick.items()},
+        sick={
+            id: SickNode(it.cause, it.problem, it.evidence, it.advice)
+            for id, it in context.host_state.verdict.sick.items()
+        },
         partition=partition_of(context),
         partitions_allowed=context.settings.allow_partitions,
     )
@@ -281,9 +286,11 @@ def warnings(context: NodeContext, statuses: dict[str, "NodeStatus"]) -> list[st
     """Returns warnings about risky configuration of this node."""
     settings = context.settings
     found = context.encryption.warnings(context.environment.wall_us() / 1_000_000, is_optional=settings.tls_optional)
-    found += [f"this node cannot connect to {peer}: {why}" for peer, why in context.peer_refusals().items()]
-    if context.redis_problem:
-        found.append(context.redis_problem)
+    found += [
+        f"this node cannot connect to {peer}: {why}" for peer, why in context.host_state.peer_refusals().items()
+    ]
+    if context.redis_port.problem:
+        found.append(context.redis_port.problem)
     if context.token_file_problem:
         found.append(f"the token file is unusable, so its last tokens stay valid: {context.token_file_problem}")
     for group, each in statuses.items():
@@ -318,7 +325,7 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
         reason = node.status().not_ready_reason
         # If another node has this node's id, report that error (`namesake`) instead. The usual reason may advise
         # the operator to remove this id from the group, which would also remove the other node.
-        reasons[group] = reason and (context.namesake or reason)
+        reasons[group] = reason and (context.host_state.duplicate_id_problem or reason)
     reasons.update((group, str(damage)) for group, damage in context.damaged.items())
     return {group: reason for group, reason in reasons.items() if reason}
 

@@ -53,14 +53,15 @@ from .answers import (
     peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
-from .local.consuming import consume, consumer_args, store_of
+from .local.consuming import consume, consumer_args, count_deliveries
 from .local.growth import check_declaration, fit_reason
-from .local.loading import PayloadLoader, unreadable_error
-from .local.metrics import count_deliveries
+from .local.loading import unreadable_error
+from .local.parts import local_queues
 from .local.retention import configure_audited, preview
 from .local.sending import send
 from .local.subscribing import DeliveryCommand, attach_delivery, subscribe, update_unacked
 from .ownership import messages_in
+from .replica import store_of
 from .replicated import commands, queries
 from .replicated.capacity import unset_max_bytes
 from .replicated.machine import QueueMachine
@@ -117,7 +118,9 @@ async def enq_batch(call: Call[QueueMachine], body: bodies.EnqBatchBody) -> Enqu
 
 def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
     settings, queues = call.context.settings, store_of(call.node()).queues
-    return bodies.Bounds(queues, settings.name_bytes_max, settings.value_bytes_max, call.context.wall_clock.now_us)
+    return bodies.Bounds(
+        queues, settings.name_bytes_max, settings.value_bytes_max, call.context.host_state.wall_clock.now_us
+    )
 
 
 # Dequeuing
@@ -385,7 +388,7 @@ async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
     check_queue_name(call, body.queue)
     after = bodies.cursor_after(body)
     machine = await call.linearizable()
-    now_ms, wall_ms = call.node().cluster_time_ms(), call.context.wall_clock.now_ms()
+    now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
     if body.msg_id is not None:
         found = queries.find(machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms)
         if found is None:
@@ -401,7 +404,7 @@ async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
 
 
 async def _load_peeked(call: Call[QueueMachine], page: PeekResult) -> None:
-    if unreadable := await call.context.parts[PayloadLoader].complete(page["messages"]):
+    if unreadable := await local_queues(call.context).loader.complete(page["messages"]):
         raise unreadable_error(unreadable[0], "This page cannot be shown.")
 
 

@@ -13,7 +13,7 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Names
 
 from .bodies import AckItem, message_id_of
-from .local.consuming import store_of
+from .replica import store_of
 from .replicated.machine import QueueMachine
 from .replicated.messages import IN_FLIGHT
 from .replicated.store import QueueStore

@@ -10,17 +10,18 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, operations
-from .local.consuming import UndeliveredMessages, store_of
 from .local.dates import report_dates
 from .local.disk_guard import DiskGuard
 from .local.history import QueueHistory
+from .local.largest_queues import LargestQueues
 from .local.loading import FORGET_MS, PayloadLoader
 from .local.metrics import Deliveries, fullness, measure
-from .local.sending import LargestQueues
-from .local.subscribing import AbandonedDeliveries
+from .local.parts import LocalQueues
+from .local.requeuing import AbandonedDeliveries, UndeliveredMessages
 from .local.waiting import WaitLists
 from .moves import operations as moves
 from .moves.runner import carry_out_moves
+from .replica import QueueReplica, store_of
 from .replicated import queries
 from .replicated.machine import QueueMachine
 from .schedules import operations as schedules
@@ -32,18 +33,18 @@ from .sweeps.runner import finish_sweeps
 OPERATIONS = (*operations.queue, *schedules.queue, *moves.queue, *sweeps.queue)
 
 
-def attach(context: NodeContext, node: Replica[QueueMachine]) -> ServiceHooks:
+def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     """Creates the local queue state of a node and registers the queue metrics."""
-    wait_lists = context.parts[WaitLists] = WaitLists(node)
-    undelivered = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
-    abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
+    wait_lists = WaitLists(node)
+    undelivered = UndeliveredMessages(node, context.background)
+    abandoned = AbandonedDeliveries(node, context.background)
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])
-    deliveries = context.parts[Deliveries] = Deliveries()
-    loader = context.parts[PayloadLoader] = PayloadLoader(node, context.background)
+    deliveries = Deliveries()
+    loader = PayloadLoader(node, context.background)
     node.on_pulse(Chore(loader.forget_removed, FORGET_MS, context.environment.clock_ms).run_if_due)
-    context.parts[LargestQueues] = LargestQueues(context, node)
-    guard = context.parts[DiskGuard] = DiskGuard(context, node)
-    context.on_disk_space = guard.on_space
+    largest = LargestQueues(context, node)
+    guard = DiskGuard(context, node)
+    context.space.on_disk_space = guard.on_space
     context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
 
     def read(named: Collection[str]) -> Iterable[Sample]:
@@ -60,8 +61,11 @@ def attach(context: NodeContext, node: Replica[QueueMachine]) -> ServiceHooks:
 
     context.metrics.watch(read)
     context.history.watch(("queue.depth", "queue.in_flight", "queue.dead"), totals)
-    history = context.parts[QueueHistory] = QueueHistory(node)
+    history = QueueHistory(node)
     context.history.follow(history.take_sample)
+    context.services.queue = LocalQueues(
+        node, wait_lists, undelivered, abandoned, deliveries, loader, largest, guard, history
+    )
     return ServiceHooks(count_waiting=lambda: wait_lists.waiting)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 
+from mufakat_server.common.net.ports import CannotListen
 from mufakat_server.common.settings.config import Settings, SettingsError
 from mufakat_server.common.system.fatal_signals import on_fatal_signals
 from mufakat_server.common.system.runtime import freeze_garbage, on_hangup, on_stop_signals, run
@@ -22,7 +23,7 @@ from mufakat_server.raft.storage import DataDirectoryGone, StorageError
 from mufakat_server.raft.storage.recovery import gc_paused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.damaged import note_release
-from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE, CannotListen, advice_for, describe
+from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE, advice_for, describe
 from mufakat_server.services.base.node.incoming_restores import IncomingRestores
 from mufakat_server.services.base.version import VERSION
 
@@ -136,7 +137,7 @@ class Process:
             start.callback(asyncio.create_task(log_reading(logger.warning), name="log reading progress").cancel)
 
             def on_made(context: NodeContext) -> None:
-                context.parts[IncomingRestores] = restores
+                context.operator.restores = restores
                 tasks["delete needless restores"] = lambda _: restores.delete_needless(
                     lambda group: context.nodes[group].status().admitted
                 )

@@ -15,15 +15,19 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, cast
 
 from mufakat_server.raft.core.types import Role
-from mufakat_server.services.app import Node
+from mufakat_server.raft.node.node import RaftNode
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.replica import Replica
-from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves.apply import is_blocked
+from mufakat_server.services.queue.replica import store_of
 
 from .loop import Timer
 
 if TYPE_CHECKING:
     from .world import World
+
+#: Only the simulation sees a replica as a `RaftNode`. All other code outside Raft uses the interface `Replica`.
+Node = RaftNode[ReplicatedMachine]
 
 #: Interval between the checks for a possible skip.
 CHECK_US = 5_000
@@ -135,7 +139,7 @@ class Skipping:
                 dated = store.dates.first()
                 for next_ms in (store.schedules.next_ms(), None if dated is None else dated[0]):
                     if next_ms is not None:
-                        yield self._loop.now_us + next_ms * 1000 - context.wall_clock.now_us()
+                        yield self._loop.now_us + next_ms * 1000 - context.host_state.wall_clock.now_us()
 
     def _skip(self, by_ms: int) -> None:
         for leader in self._leading():

@@ -8,10 +8,11 @@ from contextlib import contextmanager
 import pytest
 
 from mufakat_server.common.net import ports
+from mufakat_server.common.net.listening import listen_to
+from mufakat_server.common.net.ports import CannotListen
 from mufakat_server.common.settings.config import SettingsError
 from mufakat_server.common.settings.loading import load_settings
-from mufakat_server.services.base.node.exit_reasons import CannotListen, advice_for
-from mufakat_server.services.protocols.http.listeners import listen_to
+from mufakat_server.services.base.node.exit_reasons import advice_for
 from mufakat_server.services.tools.launcher import topology
 from mufakat_server.services.tools.launcher.backends.backend import check_ports
 from mufakat_server.services.tools.launcher.commands.members import Target, add_member

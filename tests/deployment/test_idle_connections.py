@@ -2,11 +2,12 @@
 
 import asyncio
 
+from mufakat_server.common.net.listening import listen
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS
-from mufakat_server.services.protocols.http.listeners import client_runner, connection_quotas, listen
+from mufakat_server.services.protocols.http.listeners import client_runner, connection_quotas
 from mufakat_server.services.server.web_app import application
 from tests.helpers import WITHIN_SECONDS
 

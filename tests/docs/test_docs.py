@@ -14,8 +14,8 @@ from mufakat_server.common.settings.config import SETTINGS, Settings
 from mufakat_server.common.settings.variable_names import COMMAND_VARIABLES
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.base.api.errors import REFUSALS
+from mufakat_server.services.base.node import operator_state
 from mufakat_server.services.base.replicated import idempotency
-from mufakat_server.services.operations import maintenance
 from mufakat_server.services.protocols.http.stream import stream
 from mufakat_server.services.protocols.redis.client_state import tracking
 
@@ -51,7 +51,7 @@ def test_the_metrics_page_names_every_metric_with_its_labels():
     [
         f"| pending requests on one [stream](http-api.md#the-stream) | {stream.REQUESTS_MAX:,} |",
         f"| Redis clients that use `BCAST` | {tracking.BROADCASTS_MAX} |",
-        f"| backups and hashes at one time | {maintenance.COPIES_MAX} |",
+        f"| backups and hashes at one time | {operator_state.COPIES_MAX} |",
         f"has 1 to {Settings().name_bytes_max} bytes in UTF-8",
         f"has up to {Settings().value_bytes_max} bytes (1 MiB) of JSON",
         f"a request up to {Settings().body_bytes_max} (1.25 MiB)",
@@ -64,13 +64,25 @@ def test_the_limits_page_matches_the_constants_in_the_code(sentence):
     assert sentence in " ".join((ROOT / "docs/reference/limits.md").read_text().split())
 
 
-@pytest.mark.parametrize("walk", ["## One write", "## One read"])
+@pytest.mark.parametrize("walk", ["## Start and stop", "## One write", "## One read"])
 def test_the_design_walkthroughs_name_existing_files(walk):
     text = (ROOT / "docs/internals/design.md").read_text().partition(f"{walk}\n")[2].partition("\n## ")[0]
     files = re.findall(r"`((?:common|raft|services)/[\w/]+\.py)`", text)
 
     assert files
     assert [name for name in files if not (ROOT / name).exists()] == []
+
+
+def test_the_map_of_the_design_has_every_folder():
+    text = (ROOT / "docs/internals/design.md").read_text().partition("```text\n")[2].partition("```")[0]
+    listed, path = set(), []
+    for indent, name in re.findall(r"^( *)(\S+)/(?= |$)", text, re.MULTILINE):
+        path[len(indent) // 2 :] = [name]
+        listed.add(ROOT.joinpath(*path))
+    patterns = ("raft/**", "common/**", "services/*", "services/*/*")
+
+    assert {each.parent for pattern in patterns for each in ROOT.glob(f"{pattern}/__init__.py")} - listed == set()
+    assert [each for each in listed if not each.is_dir()] == []
 
 
 def test_the_clients_page_says_how_to_handle_every_status():

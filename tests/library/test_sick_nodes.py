@@ -40,7 +40,7 @@ def stuck_disk(world) -> None:
 
 
 def is_sick(cluster) -> bool:
-    return cluster.world.nodes[SICK].context.verdict.is_avoided
+    return cluster.world.nodes[SICK].context.host_state.verdict.is_avoided
 
 
 def address_of(client: mufakat.Client, group: str) -> str:

@@ -8,8 +8,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from mufakat_server.services import app
 from mufakat_server.services.protocols.http import listeners
+from mufakat_server.services.server import groups as server_groups
 from tests.monitoring.actions import call, leader_first, post, repeating, restart, stop
 from tests.monitoring.recording import alert, recorded, recording_of
 from tests.services.queue.backlog import backlog_of
@@ -221,10 +221,10 @@ def test_payload_is_damaged_on_one_node_and_then_on_all():
 
 
 def test_node_is_downgraded_below_the_version_of_its_log():
-    def check_as_older_release(entries, known, check=app.check_entries):
+    def check_as_older_release(entries, known, check=server_groups.check_entries):
         check(entries, known - 1)
 
-    with recorded("lock") as (world, alerts), patch.object(app, "check_entries", check_as_older_release):
+    with recorded("lock") as (world, alerts), patch.object(server_groups, "check_entries", check_as_older_release):
         stop(world, world.nodes["n2"])
         world.nodes["n2"].start()
         alerts.after(3, alert("ReleaseTooOld", instance="n2", group="lock"))
@@ -275,7 +275,7 @@ def test_backup_is_overdue_until_one_node_knows_of_a_new_one():
         # The clock of `promtool` starts in 1970.
         for node in world.nodes.values():
             node.wall_beginning_us = 60_000_000 - node.clock.boottime_us(world.loop.now_us)
-        clocks = [node.context.wall_clock for node in world.nodes.values()]
+        clocks = [node.context.host_state.wall_clock for node in world.nodes.values()]
         world.until(lambda: all(each.now_ms() < 120_000 for each in clocks), 10, "the nodes agree on the new date")
         for node in world.nodes.values():
             world.run(post(world, node.name, "/admin/record_backup", group="lock"))

@@ -9,12 +9,13 @@ from aiohttp.test_utils import TestClient
 
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.raft.capabilities import FullReplica, LeaderLog, ServicePeers
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Configuration, Role, SnapshotMeta
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC
-from mufakat_server.raft.replica import LeaderLog, RaftReplica, RequestTimeouts, ServicePeers
+from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.replica import RequestTimeouts
 from mufakat_server.raft.reporting.status import NodeStatus
 from mufakat_server.raft.runtime.pulse import Pulse
 from mufakat_server.raft.state_machine import ApplyContext
@@ -175,10 +176,10 @@ class LocalPeers(ServicePeers):
         self._beacons[question] = handler
 
 
-class Replica(RaftReplica):
+class Replica(FullReplica):
     """A replica on a `SharedLog`."""
 
-    machine = peers = leader_log = leader = leads = None
+    machine = peers = leader_log = leader = leads = closed = is_current = None
     deadlines, configuration = NoTimeouts(), Configuration(())
     term = property(lambda self: self.log.term)
     #: False if the local disk has none of the entries yet.

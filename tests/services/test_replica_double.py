@@ -4,10 +4,19 @@ from inspect import isfunction, signature
 
 import pytest
 
-from mufakat_server.raft.replica import LeaderLog, RaftReplica, RequestTimeouts, ServicePeers
+from mufakat_server.raft.capabilities import (
+    FullReplica,
+    LeaderLog,
+    LeaderReplica,
+    LeaseReplica,
+    PayloadReplica,
+    ServicePeers,
+)
+from mufakat_server.raft.replica import RaftReplica, RequestTimeouts
 from tests.services.cluster import Replica, SharedLog
 
-PARTS = {RaftReplica: "", LeaderLog: "leader_log", ServicePeers: "peers", RequestTimeouts: "deadlines"}
+REPLICAS = (RaftReplica, PayloadReplica, LeaderReplica, LeaseReplica, FullReplica)
+PARTS = {**dict.fromkeys(REPLICAS, ""), LeaderLog: "leader_log", ServicePeers: "peers", RequestTimeouts: "deadlines"}
 
 
 @pytest.mark.parametrize("interface", PARTS)

@@ -1,5 +1,6 @@
 """Finds the replica of a group on this node, and rejects requests for a group with damaged data."""
 
+from collections.abc import Mapping
 from typing import TypeVar
 
 from mufakat_server.services.base.node.damaged import DamagedGroup
@@ -12,8 +13,8 @@ Value = TypeVar("Value")
 class ByGroup(dict[str, Value]):
     """Has a value for each group of this node. Looking up a group with damaged data raises `ApiError` (503)."""
 
-    def __init__(self, damaged: dict[str, DamagedGroup]) -> None:
-        super().__init__()
+    def __init__(self, values: Mapping[str, Value], damaged: dict[str, DamagedGroup]) -> None:
+        super().__init__(values)
         self.damaged = damaged
 
     def __missing__(self, group: str) -> Value:

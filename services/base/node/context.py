@@ -15,19 +15,17 @@ from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.history import History
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.admission.cluster_id import ClusterId
-from mufakat_server.raft.health.verdict import Verdict
-from mufakat_server.raft.health.wall_clock import WallClock
+from mufakat_server.raft.host_state import HostState
 from mufakat_server.raft.requests.flow_control import NodeQuotas
 
 from .environment import SYSTEM, Environment
 from .event_loop_pauses import LoopPauses
-from .parts import Parts
+from .operator_state import OperatorState
+from .slow_commands import SlowCommands
 from .tls_setup import Encryption
 
 if TYPE_CHECKING:
     from mufakat_server.raft.administration import Administration
-    from mufakat_server.raft.transport.partition import Partition
     from mufakat_server.services.base.replicated.replica import Replica
 
     from .damaged import DamagedGroup
@@ -36,6 +34,49 @@ if TYPE_CHECKING:
 #: Total size of the large cache requests, and of the large responses, in progress over HTTP and streams. A request
 #: needs about three times its size in memory. A response usually needs none, because it refers to stored values.
 LARGE_REQUESTS_BYTES_MAX, LARGE_RESPONSES_BYTES_MAX = 128 << 20, 512 << 20
+
+
+@dataclass(slots=True)
+class LocalServices:
+    """The local (not replicated) state of each service, or None while this node does not run the service.
+
+    This layer cannot name the types. Each service builds its object in one call, and has one typed function that
+    returns the object, such as `local_cache`. Those functions are `attrgetter`s, which add no Python call to a
+    request.
+    """
+
+    lock: object = None
+    queue: object = None
+    cache: object = None
+    redis: object = None
+    #: The limits of cache requests, which a node also needs without the cache. `limits_of` computes them once.
+    cache_limits: object = None
+
+
+@dataclass(slots=True)
+class SpaceStatus:
+    """The last figures of the guard for memory and disk space."""
+
+    #: The last successful measurement of the space on the data directory's file system.
+    disk_space: DiskSpace | None = None
+    #: Receives each measurement. Set by the queue service.
+    on_disk_space: Callable[[DiskSpace], None] | None = None
+    #: The data stops growing when less disk space than this is free.
+    disk_margin_bytes: int = 0
+    #: The memory limit of the process, and the one that the groups' limits need. 0 means no limit, or unknown.
+    memory_limit_bytes: int = 0
+    memory_needed_bytes: int = 0
+
+
+@dataclass(slots=True)
+class RedisPortStatus:
+    """What the other protocols report about the Redis port."""
+
+    is_open: bool = False
+    #: Why the port is closed although it is enabled, and how to open it.
+    problem: str | None = None
+    #: None if the port is disabled.
+    slow_log: SlowCommands | None = None
 
 
 @dataclass(slots=True)
@@ -55,31 +96,12 @@ class NodeContext:
     damaged: dict[str, "DamagedGroup"] = field(default_factory=dict)
     #: The groups whose requests must wait until this node has caught up after its start. Usually empty.
     starting: dict[str, "StartGate"] = field(default_factory=dict)
-    #: The last successful measurement of the space on the data directory's file system.
-    disk_space: DiskSpace | None = None
-    #: Receives each measurement. Set by the queue service.
-    on_disk_space: Callable[[DiskSpace], None] | None = None
-    #: The data stops growing when less disk space than this is free.
-    disk_margin_bytes: int = 0
-    #: The memory limit of the process, and the one that the groups' limits need. 0 means no limit, or unknown.
-    memory_limit_bytes: int = 0
-    memory_needed_bytes: int = 0
-    #: An error text if another node has the same id, otherwise empty.
-    namesake: str = ""
-    #: Cuts this node off from its peers on request. None until the node starts.
-    partition: "Partition | None" = None
-    #: Returns the reason for each peer to which the secret or TLS prevents a connection.
-    peer_refusals: Callable[[], dict[str, str]] = dict
-    serves_redis: bool = False
-    #: Why the Redis port is closed although it is enabled, and how to open it.
-    redis_problem: str | None = None
+    space: SpaceStatus = field(default_factory=SpaceStatus)
+    redis_port: RedisPortStatus = field(default_factory=RedisPortStatus)
     #: Why the token file is unusable, otherwise empty.
     token_file_problem: str = ""
-    cluster: ClusterId = field(default_factory=ClusterId)
-    #: The id in the file `cluster_id_file`, otherwise empty.
-    shared_cluster_id: str = ""
-    #: The local (not replicated) state of each service, keyed by its class.
-    parts: Parts = field(default_factory=Parts)
+    services: LocalServices = field(default_factory=LocalServices)
+    operator: OperatorState = field(init=False)
     #: For each client port, a function that returns its open connections.
     connections: list[Callable[[], Iterable[OpenConnection]]] = field(default_factory=list)
     node_id: str = field(init=False)
@@ -87,10 +109,8 @@ class NodeContext:
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
     loop_pauses: LoopPauses = field(init=False)
-    #: The sick nodes, in this node's opinion.
-    verdict: Verdict = field(init=False)
-    #: The clock for all dates. `Environment.wall_us` is only this host's clock.
-    wall_clock: WallClock = field(init=False)
+    #: The cluster id, the sick nodes and the clock for dates.
+    host_state: HostState = field(init=False)
     #: Each client has a quota of pending writes. This object holds the state that all these quotas share.
     sharing: NodeQuotas = field(init=False)
     #: Tasks that outlive the request that started them.
@@ -106,18 +126,13 @@ class NodeContext:
         self.tokens = Tokens(self.settings.auth_tokens, has_file=bool(self.settings.auth_tokens_file))
         self.history = History(self.environment.clock_ms())
         self.loop_pauses = LoopPauses(self.environment, self.metrics.event_loop_pause_seconds.observe)
-        self.verdict = Verdict(self.node_id)
-        self.wall_clock = WallClock(self.environment.wall_us, self.environment.steady_ms)
+        self.host_state = HostState(self.node_id, self.boot, self.environment)
+        self.operator = OperatorState(self.boot)
         self.sharing = NodeQuotas(self.settings.proposals_max, self.settings.proposals_bytes_max)
 
     @property
     def data_dir(self) -> str:
         return os.path.abspath(self.settings.data_dir)
-
-    @property
-    def reported_cluster_id(self) -> str | None:
-        """The id by which clients tell this cluster from others."""
-        return self.cluster.id or self.shared_cluster_id or None
 
     @property
     def waiter_prefix(self) -> str:

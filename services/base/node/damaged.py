@@ -19,9 +19,6 @@ from mufakat_server.raft.storage.files import REAL_FILES, Files
 from mufakat_server.raft.storage.incarnation import read_line, write_line
 from mufakat_server.services.base.replicated.versions import UnknownVersion
 
-#: `open_storage` raises these errors for damaged data and for data from a newer release.
-DAMAGE_ERRORS = (CorruptStorage, UnknownFormat)
-
 RELEASE_NAME = "RELEASE"
 _RELEASE = re.compile(rb"[0-9]{1,6} [!-~]{1,56}")
 

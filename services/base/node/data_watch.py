@@ -38,7 +38,7 @@ async def watch_data(context: NodeContext, guard: SpaceGuard) -> None:
     """
 
     def on_space(space: DiskSpace | None) -> float:
-        context.disk_space = space
+        context.space.disk_space = space
         return guard.on_space(space)
 
     def on_missing(error: OSError) -> None:

@@ -5,7 +5,7 @@ The description names the affected file. The advice suggests a broken disk only 
 
 import errno
 
-from mufakat_server.common.net.ports import CONNECTIONS, RESERVE_ADVICE, occupant
+from mufakat_server.common.net.ports import CONNECTIONS, RESERVE_ADVICE, CannotListen, occupant
 from mufakat_server.common.settings.config import SettingsError
 from mufakat_server.common.system.runtime import DESCRIPTOR_ERRNOS
 from mufakat_server.raft.storage import (
@@ -64,12 +64,6 @@ _ADVICE = {
 }
 _ADVICE[errno.EPERM] = _ADVICE[errno.EACCES]
 _ADVICE[errno.EEXIST] = _ADVICE[errno.ENOTDIR]
-
-
-class CannotListen(OSError):
-    """The node cannot listen on an address. The message names the address, and `errno` gives the reason."""
-
-    port = 0
 
 
 def describe(error: BaseException) -> str:

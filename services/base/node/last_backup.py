@@ -24,20 +24,11 @@ _TIME = re.compile(rb"[0-9]{1,15}")
 logger = get_logger("services.node.last_backup")
 
 
-class _LastBackups:
-    def __init__(self) -> None:
-        #: Serializes the writes, because they use the same temporary file.
-        self.writing = asyncio.Lock()
-        #: A copy of the times by group, so that a scrape does not wait for the disk.
-        self.taken_ms: dict[str, int] = {}
-
-
 async def record_backup(context: NodeContext, group: str, taken_ms: int) -> None:
     """Stores the time of a backup. A disk error is only logged, because the backup itself is complete."""
-    last = context.parts.setdefault(_LastBackups, _LastBackups())
-    last.taken_ms[group] = taken_ms
+    context.operator.backup_taken_ms[group] = taken_ms
     try:
-        async with last.writing:
+        async with context.operator.recording_backup:
             await asyncio.to_thread(write_line, context.environment.files, _path(context, group), str(taken_ms))
     except OSError as error:
         logger.warning("the time of the backup cannot be stored", group=group, error=str(error))
@@ -57,7 +48,7 @@ async def watch_backups(context: NodeContext) -> None:
     allowed_s = context.settings.backup_age_hours_max * 3_600
     if not allowed_s:
         return
-    taken_ms = context.parts.setdefault(_LastBackups, _LastBackups()).taken_ms
+    taken_ms = context.operator.backup_taken_ms
     for group in context.nodes:
         taken_ms[group] = await last_backup_ms(context, group) or 0
 

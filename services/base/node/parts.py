@@ -1,4 +1,4 @@
-"""Defines `Parts`, a table with at most one object of each class. It holds the state of a node or a connection."""
+"""Defines `Parts`, a table with at most one object of each class. It holds the state of a client's connection."""
 
 from typing import TYPE_CHECKING, TypeVar
 
@@ -15,5 +15,5 @@ if TYPE_CHECKING:
         def setdefault(self, kind: type[Part], part: Part, /) -> Part: ...
 
 else:
-    # Most requests look up several parts. A method written in Python would add a call to each lookup.
+    # Each acknowledgement looks up a part. A method written in Python would add a call to each lookup.
     Parts = dict

@@ -38,7 +38,7 @@ def may_see(viewer: Token | None, sender: Token | None) -> bool:
 
 
 class SlowCommands:
-    """The slow log of one node. It is in `NodeContext.parts` if the node has a Redis port."""
+    """The slow log of one node."""
 
     def __init__(self) -> None:
         #: Newest first.

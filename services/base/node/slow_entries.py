@@ -9,11 +9,7 @@ from mufakat_server.services.base.replicated.envelope import BATCH_OP, unpack_co
 logger = get_logger("services.node.entries")
 
 
-def log_slow_entry(group: str, entry: Entry, seconds: float, *, is_loading: bool) -> None:
-    """Logs the entry, except during the replay at startup. No client is delayed then, and large entries would flood
-    the output."""
-    if is_loading:
-        return
+def log_slow_entry(group: str, entry: Entry, seconds: float) -> None:
     logger.warning(
         "an entry took long to apply",
         group=group,

@@ -14,7 +14,7 @@ from typing import Any
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.raft.errors import Overloaded, RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, CURRENT_TOPIC, DROPPED_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, CURRENT_TOPIC, DROPPED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS, StepTimer
 from mufakat_server.services.base.replicated.replica import Replica
 

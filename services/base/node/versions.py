@@ -8,7 +8,6 @@ every node with the new release. See `raft.group.versions` for the protocol and
 import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from pathlib import Path
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.telemetry.metric_families import Row
@@ -16,8 +15,6 @@ from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.administration import Administration
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.raft.storage.files import Files
-from mufakat_server.raft.storage.incarnation import save_initial_version
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
@@ -36,12 +33,6 @@ def log_versions(node: Replica) -> None:
         logger.info("the log has a new version", group=node.group, version=version)
 
     node.subscribe(RAISED_TOPIC, log_version)
-
-
-async def begin_version0(node: Replica, directory: Path, files: Files) -> None:
-    """Prepares an empty replica to join a group whose log began with version 0. Raises OSError."""
-    await asyncio.to_thread(save_initial_version, directory, VERSION_0, files=files)
-    node.machine.begin_version0()
 
 
 async def raise_versions(node: Replica, admin: Administration) -> None:

@@ -24,6 +24,7 @@ from .command import Command, ResultT
 from .versions import BATCH_SINCE, later_defaults, newest, since
 
 if TYPE_CHECKING:
+    from mufakat_server.raft.capabilities import LeaderReplica
     from mufakat_server.raft.replica import RaftReplica
 
 #: Command fields that can differ between retries of one request, for example because a retry uses another node.
@@ -62,13 +63,13 @@ def propose(
     )
 
 
-def append_as_leader(node: "RaftReplica[Any]", command: Command) -> None:
+def append_as_leader(node: "LeaderReplica[Any]", command: Command) -> None:
     """See `LeaderLog.append_and_open`."""
     assert since(command) <= node.machine.version
     node.leader_log.append_and_open(encode_command(command))
 
 
-def append_encoded(node: "RaftReplica[Any]", data: bytes, version: int, asker: str) -> int:
+def append_encoded(node: "LeaderReplica[Any]", data: bytes, version: int, asker: str) -> int:
     """Appends an encoded command of this log version. See `LeaderLog.append`."""
     assert version <= node.machine.version
     return node.leader_log.append(data, asker)

@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from mufakat_server.common.wire import WireError, pack, pack_known, unpack
+from mufakat_server.raft.events import Topic
 from mufakat_server.raft.state_machine import ApplyContext
 
 from .command import CommandResult
@@ -74,7 +75,7 @@ _TOO_LONG: CommandResult = {"ok": True, "answer": "not_kept"}
 #: The archived value of a discarded key. The archive can replace a value, but cannot remove it.
 _DISCARDED = b""
 #: Topic of the event that reports that the archive has evicted a key before its expiry.
-ARCHIVE_FULL_TOPIC = "idempotency.full"
+ARCHIVE_FULL_TOPIC = Topic[None]("idempotency.full")
 
 
 class Row(NamedTuple):

@@ -14,7 +14,8 @@ from typing_extensions import TypeVar
 
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.errors import StateDropped
-from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext, PayloadOwner
+from mufakat_server.raft.events import Topic
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext, PayloadOwner, StateMachine
 
 from .chunks import Record, chunks_of, records_in
 from .command import Command, CommandResult
@@ -38,7 +39,7 @@ from .versions import (
 #: group do not have this chunk, because a release of that version must be able to read them.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
-RAISED_TOPIC = "version.raised"
+RAISED_TOPIC = Topic[int]("version.raised")
 #: `ReplicatedMachine` applies these commands itself. The state machine of the service never sees them.
 COMMON_COMMANDS = (SetLimits, SetRoom, RaiseVersion)
 
@@ -125,7 +126,7 @@ class _Dropped:
         raise StateDropped()
 
 
-class ReplicatedMachine(Generic[MachineT]):
+class ReplicatedMachine(StateMachine, Generic[MachineT]):
     """Implements `raft.state_machine.StateMachine` around the state machine of one service.
 
     Args:

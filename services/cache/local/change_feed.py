@@ -22,7 +22,7 @@ from mufakat_server.common.loop_budget import LoopBudget
 from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.replica import Replica
 

@@ -20,13 +20,12 @@ from typing import NamedTuple
 
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.hooks import CURRENT_TOPIC, DROPPED_TOPIC
-from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.raft.events import CURRENT_TOPIC, DROPPED_TOPIC
 
+from ..replica import CacheReplica
 from ..replicated.directory import STATES, I, State
 from ..replicated.fills import SHARING_TOPIC, SharingEvent
 from ..replicated.line import Line, Transition
-from ..replicated.machine import CacheMachine
 from ..replicated.sharers import Sharers
 from ..replicated.store import TRANSITION_TOPIC, LineStore
 from .lines import CACHED_RESPONSE_BYTES_MAX, CACHED_RESPONSES, LocalLine, LocalLines, make_local_lines
@@ -49,7 +48,7 @@ class Removal(NamedTuple):
 class Coherence:
     """Tracks the lines that one node may serve locally. `held` stores these lines; None means default limits."""
 
-    def __init__(self, node: Replica[CacheMachine], metrics: Metrics, *, held: LocalLines | None = None) -> None:
+    def __init__(self, node: CacheReplica, metrics: Metrics, *, held: LocalLines | None = None) -> None:
         self.node_id = node.id
         self._node = node
         self._held = make_local_lines(Settings()) if held is None else held

@@ -34,16 +34,15 @@ from msgspec.structs import replace
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError, StorageFailed
-from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import StepTimer
 from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import CacheReplica
 from ..replicated.commands import Delete, Fill, RenewLeases, ReturnLeases
-from ..replicated.machine import CacheMachine
 from ..replicated.results import FillResult
 from ..replicated.room import lease_refusal
 from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_EXPIRED_TOPIC, LEASE_GRANTED_TOPIC
@@ -143,7 +142,7 @@ class FillCoordinator:
         background: runs the tasks that must continue after their request has ended.
     """
 
-    def __init__(self, node: Replica[CacheMachine], asker: str, background: Background) -> None:
+    def __init__(self, node: CacheReplica, asker: str, background: Background) -> None:
         self._node = node
         self._asker = asker
         self._background = background

@@ -8,10 +8,9 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 
 from mufakat_server.common.telemetry.item_history import ItemHistory
-from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import CacheReplica
 from ..replicated.line import Transition
-from ..replicated.machine import CacheMachine
 from ..replicated.store import TRANSITION_TOPIC
 
 _COUNTERS = ("writes_per_s", "fills_per_s", "deleted_per_s", "expired_per_s", "evicted_per_s")
@@ -21,7 +20,7 @@ _LAST_CHARACTER = chr(sys.maxunicode)
 
 
 class PrefixHistory(ItemHistory):
-    def __init__(self, node: Replica[CacheMachine]) -> None:
+    def __init__(self, node: CacheReplica) -> None:
         super().__init__(
             ("keys",), _COUNTERS, self._measure, is_current=lambda: node.is_current, on_requested=self._count_for
         )

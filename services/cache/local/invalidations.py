@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterable
 from mufakat_server.common.telemetry.metric_families import Histogram
 from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.hooks import IsDone
-from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import CacheReplica
 from ..replicated.directory import M
 from ..replicated.expiry_and_invalidation import INVALIDATED_TOPIC
 from ..replicated.line import Invalidated, Transition
@@ -32,7 +32,7 @@ INVALIDATING = frozenset({"write", "delete", "move", "expire", "evict", "invalid
 class Invalidations:
     """Tracks the cache's pending nodes. Implements `raft.hooks.Withheld`."""
 
-    def __init__(self, node: Replica, wait_seconds: Histogram) -> None:
+    def __init__(self, node: CacheReplica, wait_seconds: Histogram) -> None:
         self._node = node
         self._now_ms = node.now_ms
         self._wait_seconds = wait_seconds
@@ -119,7 +119,7 @@ class Invalidations:
         return first
 
 
-async def pending_of(node: Replica, keys: Iterable[str]) -> list[list[str] | None]:
+async def pending_of(node: CacheReplica, keys: Iterable[str]) -> list[list[str] | None]:
     """Queries the leader for the sorted pending nodes of each key. Returns None per key if no leader replies."""
     keys = tuple(keys)
     if not keys:

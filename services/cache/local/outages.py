@@ -30,10 +30,9 @@ from mufakat_server.raft.errors import StateDropped
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_as_leader
 from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
-from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import CacheReplica
 from ..replicated.commands import Offsets, SetClocks
-from ..replicated.machine import CacheMachine
 
 #: Without a restart, a time without a leader is an outage if it reaches this multiple of `election_timeout_max_ms`.
 OUTAGE_TIMEOUTS_MIN = 3
@@ -73,7 +72,7 @@ class Reading(NamedTuple):
 class Outages:
     """Implements `raft.hooks.LateOpening`. Keep `run` running."""
 
-    def __init__(self, context: NodeContext, node: Replica[CacheMachine]) -> None:
+    def __init__(self, context: NodeContext, node: CacheReplica) -> None:
         self._context = context
         self._node = node
         self._outage_ms_min = OUTAGE_TIMEOUTS_MIN * context.settings.election_timeout_max_ms

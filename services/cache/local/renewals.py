@@ -12,14 +12,13 @@ from contextlib import suppress
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import NotKnownToAll
-from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import CacheReplica
 from ..replicated.commands import RenewLeases
-from ..replicated.machine import CacheMachine
 from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_RENEWED_TOPIC
 from ..replicated.tables.fill_leases import KEY_BYTES_PER_WEIGHT
 
@@ -34,7 +33,7 @@ OPEN_MAX = 20_000
 class Renewals:
     """The open `cache.renew` requests of one node."""
 
-    def __init__(self, node: Replica[CacheMachine], background: Background) -> None:
+    def __init__(self, node: CacheReplica, background: Background) -> None:
         self._node = node
         #: By key: one event per open request, which is set when the lease may have changed.
         self._open: dict[str, list[asyncio.Event]] = {}

@@ -6,14 +6,13 @@ A sharer reads without asking the leader, but every write waits for it. So a nod
 from collections.abc import Callable
 
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.hooks import RESTORED_TOPIC
+from mufakat_server.raft.events import RESTORED_TOPIC
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import CacheReplica
 from ..replicated.commands import SetSharing
 from ..replicated.fills import SHARING_TOPIC
-from ..replicated.machine import CacheMachine
 from .coherence import Coherence
 
 #: Reads and writes are counted in windows of this length.
@@ -29,10 +28,10 @@ SILENCE_MS_MAX = 2_000
 
 
 class Sharing:
-    def __init__(self, context: NodeContext, node: Replica[CacheMachine]) -> None:
+    def __init__(self, context: NodeContext, node: CacheReplica, coherence: Coherence) -> None:
         self._context = context
         self._node = node
-        self._coherence = context.parts[Coherence]
+        self._coherence = coherence
         self._reads_min = context.settings.cache_sharing_reads_min
         self._is_proposing = False
         self._stop_reviews: Callable[[], None] | None = None

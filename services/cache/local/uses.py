@@ -14,15 +14,14 @@ from itertools import islice
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.hooks import DROPPED_TOPIC
+from mufakat_server.raft.events import DROPPED_TOPIC
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import CacheReplica
 from ..replicated.commands import KEYS_MAX, MarkUsed
 from ..replicated.eviction import is_fuller_than
 from ..replicated.eviction_policies import CATEGORIES
 from ..replicated.line import Line, Transition
-from ..replicated.machine import CacheMachine
 from ..replicated.store import TRANSITION_TOPIC
 from ..replicated.tables.lru_order import NEWEST_DIVISOR
 
@@ -65,7 +64,7 @@ class Uses:
 class UseReporter:
     """Keeps the horizons of `uses` current, and reports its keys."""
 
-    def __init__(self, node: Replica[CacheMachine], uses: Uses, background: Background) -> None:
+    def __init__(self, node: CacheReplica, uses: Uses, background: Background) -> None:
         self._node = node
         self._uses = uses
         self._background = background

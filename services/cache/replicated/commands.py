@@ -4,9 +4,11 @@ Values are raw JSON bytes, exactly as the client sent them. A line is a key with
 node that serves the client. That node becomes a holder of the line, which means that it may cache the line.
 """
 
+from collections.abc import Sequence
 from typing import ClassVar, NamedTuple
 
 from mufakat_server.common.wire import Packed
+from mufakat_server.raft.events import Topic
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.envelope import unpack_command
 from mufakat_server.services.base.replicated.subjects import DECODED_LENGTH_MAX, first_of, printable_bytes, public
@@ -441,3 +443,9 @@ def decode(data: bytes) -> Command | None:
     """Returns the command in a log entry, or None if it is not a command of the cache itself."""
     op, values, _, _ = unpack_command(data)
     return _BY_OP[op](*values) if op in _BY_OP else None
+
+
+#: Event topic: a `SetSubscriptions` command that was applied.
+SUBSCRIPTIONS_TOPIC = Topic[SetSubscriptions]("cache.subscriptions")
+#: Event topic: the Pub/Sub messages that a `ConditionalWrite` command published.
+MESSAGES_TOPIC = Topic[Sequence[Message]]("cache.messages")

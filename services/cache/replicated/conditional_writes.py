@@ -6,6 +6,7 @@ from operator import attrgetter, itemgetter
 from sys import intern
 
 from mufakat_server.common.structures.large_dict import PART_MASK
+from mufakat_server.raft.events import Topic
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import PINNED_FOREVER_SINCE, REMOVALS_SINCE
 
@@ -15,6 +16,7 @@ from .commands import (
     DRAINING,
     KEEP_EXPIRY,
     KEEP_VALUE,
+    MESSAGES_TOPIC,
     MOVED,
     TRANSIENT,
     ConditionalWrite,
@@ -39,12 +41,10 @@ from .line import Line, Removed, Written
 from .precomputed import Precomputed
 from .results import ConditionalWriteResult, WriteResult, WriteResultT, rejected
 from .store import BARRIER_TOPIC, BarrierEvent, LineStore
-from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 from .tables.removals import TRANSIENT_TOPIC
 
-#: Event topic: a `FailedEvent`.
-FAILED_TOPIC = "cache.commit_failed"
+FAILED_TOPIC = Topic["FailedEvent"]("cache.commit_failed")
 #: `(log index, result)` of a conditional write that had no effect.
 FailedEvent = tuple[int, WriteResult]
 

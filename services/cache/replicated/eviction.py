@@ -12,6 +12,7 @@ than 1/16 above its line limit or its byte limit.
 from collections.abc import Iterable, Sequence
 from math import inf
 
+from mufakat_server.raft.events import Topic
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import POLICIES_SINCE
@@ -32,7 +33,7 @@ EVICTED_PER_ENTRY_MAX = 1000
 OVERSHOOT_DIVISOR = 16
 
 #: Event topic: the default policy has evicted a string that a Redis client wrote without an expiry.
-PERMANENT_EVICTED_TOPIC = "cache.permanent_evicted"
+PERMANENT_EVICTED_TOPIC = Topic[None]("cache.permanent_evicted")
 
 #: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
 EVICTION_BEHIND: WriteResult = {

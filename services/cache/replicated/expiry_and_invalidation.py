@@ -9,6 +9,7 @@ from math import inf
 
 from msgspec.structs import replace
 
+from mufakat_server.raft.events import Topic
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import Command
 from mufakat_server.services.base.replicated.versions import ANNOUNCED_WRITES_SINCE, BOUNDED_SINCE, KEY_TAGS_SINCE
@@ -36,8 +37,7 @@ COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
 #: Inspecting this many lines costs one work unit.
 COUNTED_PER_WORK = 16
 
-#: Event topic: an `Invalidated`.
-INVALIDATED_TOPIC = "cache.tag"
+INVALIDATED_TOPIC = Topic["Invalidated"]("cache.tag")
 
 
 # Sweeping

@@ -6,6 +6,7 @@ the value of a missing key.
 
 from sys import intern
 
+from mufakat_server.raft.events import Topic
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import POLICIES_SINCE
@@ -17,8 +18,8 @@ from .directory import Directory, I
 from .results import BarrierResult, FillManyResult, FillResult, ReadResult
 from .store import BARRIER_TOPIC, LEASE_GRANTED_TOPIC, LEASE_RENEWED_TOPIC, LineStore
 
-#: Event topic: a `SharingEvent`. The sharers have changed.
-SHARING_TOPIC = "cache.sharing"
+#: Event topic: the sharers have changed.
+SHARING_TOPIC = Topic["SharingEvent"]("cache.sharing")
 #: `(directory before, directory after, number of lines)`. These changes of lines have no `Transition`.
 SharingEvent = list[tuple[Directory, Directory, int]]
 

@@ -24,14 +24,13 @@ from mufakat_server.services.base.replicated.command import Command
 from . import eviction, line_changes
 from .admission import Admission, Growth
 from .collection import Collection
-from .commands import CONTINUED, BeginLarge, DecideLarge, Message, SettleLarge, StagePart
+from .commands import CONTINUED, MESSAGES_TOPIC, BeginLarge, DecideLarge, Message, SettleLarge, StagePart
 from .conditional_writes import apply_edit, await_holders, failed, mismatch, resolve, store_changes, version_of
 from .large_commit_state import LargeCommitState, Progress
 from .line import Removed, Written
 from .results import WriteResult
 from .room import room_refusal
 from .store import LineStore
-from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 from .tables.key_tags import key_tag
 from .used_names import read_names, tag_name, written_names

@@ -20,6 +20,7 @@ from mufakat_server.services.base.replicated.room import Footprint
 
 from . import eviction, fills, large_commits, room, snapshots, writes
 from .commands import (
+    SUBSCRIPTIONS_TOPIC,
     Barrier,
     BeginLarge,
     ConditionalWrite,
@@ -50,7 +51,6 @@ from .conditional_writes import ELEMENTS_PER_WORK, conditional_write, failed
 from .expiry_and_invalidation import SWEPT_PER_ENTRY_MAX, invalidate, sweep, sweep_expired
 from .results import WriteResult
 from .store import LineStore
-from .subscriptions import SUBSCRIPTIONS_TOPIC
 from .uploads import UPLOAD_FAILED
 
 CommandT = TypeVar("CommandT", bound=Command)

@@ -14,6 +14,7 @@ from math import inf
 
 from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.common.structures.sorted_set import SortedSet
+from mufakat_server.raft.events import Topic
 from mufakat_server.services.base.replicated.limits import Limits
 
 from .admission import Admission, counted
@@ -22,7 +23,7 @@ from .directory import Directories, State
 from .eviction_policies import DEFAULT_POLICY
 from .large_commit_state import LargeCommitState
 from .limits import LIMITS, TAG_OVERHEAD_BYTES
-from .line import Line, Statistics
+from .line import Line, Statistics, Transition
 from .precomputed import Precomputed
 from .sharers import Sharers
 from .subscriptions import Subscriptions
@@ -38,24 +39,23 @@ from .tables.tags import Tags
 from .uploads import Uploads
 
 #: Event topic: a list of consecutive `Transition`s.
-TRANSITION_TOPIC = "cache.line"
+TRANSITION_TOPIC = Topic[list[Transition]]("cache.line")
 
-#: Event topic: a `BarrierEvent`.
-BARRIER_TOPIC = "cache.barrier"
+BARRIER_TOPIC = Topic["BarrierEvent"]("cache.barrier")
 #: `(index, nodes that may have cached lines)`. The response to this entry must wait for these nodes.
 BarrierEvent = tuple[int, tuple[str, ...]]
 
 #: Event topic: a key whose fill lease (a caller's right to compute the missing value) has ended, for any reason.
-LEASE_ENDED_TOPIC = "cache.lease"
+LEASE_ENDED_TOPIC = Topic[str]("cache.lease")
 
 #: Event topic: a `FillLease` that was granted. A retried request can be granted the same lease again.
-LEASE_GRANTED_TOPIC = "cache.lease_told"
+LEASE_GRANTED_TOPIC = Topic[FillLease]("cache.lease_told")
 
 #: Event topic: the token of a fill lease that has expired. `LEASE_ENDED_TOPIC` follows.
-LEASE_EXPIRED_TOPIC = "cache.lease_expired"
+LEASE_EXPIRED_TOPIC = Topic[int]("cache.lease_expired")
 
 #: Event topic: a key whose fill lease has a new expiry time.
-LEASE_RENEWED_TOPIC = "cache.lease_renewed"
+LEASE_RENEWED_TOPIC = Topic[str]("cache.lease_renewed")
 
 
 class LineStore:

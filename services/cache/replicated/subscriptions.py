@@ -18,11 +18,6 @@ NAME_OVERHEAD_BYTES = 500
 #: `(kind, name, number)`. The number 0 removes the row.
 Subscription = tuple[int, bytes, int]
 
-#: Event topic: a `SetSubscriptions` command that was applied.
-SUBSCRIPTIONS_TOPIC = "cache.subscriptions"
-#: Event topic: the Pub/Sub messages that a `ConditionalWrite` command published.
-MESSAGES_TOPIC = "cache.messages"
-
 
 class Subscriptions:
     def __init__(self) -> None:

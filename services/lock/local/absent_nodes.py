@@ -43,7 +43,7 @@ async def drop_absent_waiters(context: NodeContext, node: Replica[LockMachine]) 
             await node.wait_until(lambda: node.machine.inner.boots and (node.leads or has_late_waiters()))
         if has_late_waiters():
             await _drop_own(node, drop_earlier_boots)
-        for absent in absent_nodes(node, context.settings.waiter_gone_ms, context.verdict.stuck):
+        for absent in absent_nodes(node, context.settings.waiter_gone_ms, context.host_state.verdict.stuck):
             # Ignore a failure. The next check tries again, unless the node is reachable by then.
             with suppress(RaftError):
                 await _drop(node, DropWaiters(absent, keep_ms=keep_place_ms(node)))

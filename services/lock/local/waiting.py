@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.yielding import in_batches
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import step_timeout
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.call import Call

@@ -12,7 +12,7 @@ from hashlib import blake2b
 
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.errors import NotKnownToAll, RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import from_raft, refused

@@ -19,6 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from mufakat_server.common.structures.large_dict import TextDict
+from mufakat_server.raft.events import Topic
 
 from .records import Hold, Lock, Waiter
 from .results import AcquireResult, CycleRow
@@ -36,7 +37,7 @@ CYCLE_SHOWN_MAX = 16
 Looked = dict[tuple[str, bool], int]
 
 
-DEADLOCK_TOPIC = "lock.deadlock"
+DEADLOCK_TOPIC = Topic["Deadlock"]("lock.deadlock")
 
 
 class Deadlock(NamedTuple):

@@ -2,13 +2,14 @@
 
 from typing import NamedTuple
 
+from mufakat_server.raft.events import Topic
 from mufakat_server.services.base.replicated.idempotency import CANCELLED
 
 from .records import MODES, Hold
 from .results import AcquireResult
 
 #: Topic of the `WaitOutcome` events. Each reports that a request that was allowed to wait got a lock or failed.
-OUTCOME_TOPIC = "lock.told"
+OUTCOME_TOPIC = Topic["WaitOutcome"]("lock.told")
 
 
 class WaitOutcome(NamedTuple):

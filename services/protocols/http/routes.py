@@ -189,7 +189,7 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     if type(answer) is Text:
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})
     response = encoded_response(content)
-    if call.context.verdict.avoided:
+    if call.context.host_state.verdict.avoided:
         response.headers.update(sick_headers(call.context))
     if call.undo is not None:
         await deliver(call, partial(write, request, response))
@@ -261,7 +261,7 @@ async def _send_events(request: web.Request, operation: Operation, call: HttpCal
         body.since = since
     await call.context.wait_started(operation.group, call.deadline_ms)
     async with aclosing(operation.carry_out(call, body)) as events:
-        return await stream_events(request, events, call.context.verdict)
+        return await stream_events(request, events, call.context.host_state.verdict)
 
 
 async def _send_file(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
@@ -335,7 +335,9 @@ class _Operation:
             if call.has_large_answer:
                 await self._send_large(connection, LargeResponse(context, done))
             else:
-                answer = _response_bytes(200, content, sick_headers(context) if context.verdict.avoided else None)
+                answer = _response_bytes(
+                    200, content, sick_headers(context) if context.host_state.verdict.avoided else None
+                )
             if call.undo is not None:
                 await deliver(call, partial(connection.send, answer))
                 answer = b""

@@ -9,7 +9,7 @@ NOTICES_PARAMETER = "notices"
 
 def sick_cause(context: NodeContext) -> str | None:
     """Returns the cause if this node's clients should use another node, and otherwise None."""
-    verdict = context.verdict
+    verdict = context.host_state.verdict
     return verdict.sick[context.node_id].cause if verdict.is_avoided else None
 
 

@@ -16,7 +16,8 @@ from mufakat_server.services.cache.layouts import SORTED_SET
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 
-from .client_state.waiters import Demand, Wait, Waiters
+from .client_state.waiters import Demand, Wait
+from .parts import local_redis
 from .resp.expiry_options import LONGEST_MS
 from .resp.numbers import double
 from .resp.replies import NO_ARRAY, RedisError
@@ -25,7 +26,6 @@ from .staging.changes import StagedChanges
 from .staging.long_runs import LongRun, NeedsLongRun
 from .staging.types import RowNotRead
 from .table import COMMANDS, Arguments, Command, OnStaged
-from .views import Views
 
 #: Parses a command, and returns its keys and timeout as a `Wait`. Returns None if the command does not block.
 Describe = Callable[[StagedChanges, Arguments], Wait | None]
@@ -67,7 +67,7 @@ async def _describe(describe: Describe, session: Session, arguments: Arguments) 
     await session.call.context.wait_started(GROUP, session.call.deadline_ms)
 
     def view(*, is_current: bool) -> StagedChanges:
-        staged = session.call.context.parts[Views].open(is_partial=not is_current)
+        staged = session.runners.views.open(is_partial=not is_current)
         staged.call, staged.database = session.call, session.database
         return staged
 
@@ -86,7 +86,7 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
         return await session.run_data_command(command, arguments)
     if len(wait.demands) > KEYS_MAX:
         raise RedisError(f"ERR a command can wait for at most {KEYS_MAX} keys; name fewer keys")
-    loop, waiters = asyncio.get_running_loop(), session.call.context.parts[Waiters]
+    loop, waiters = asyncio.get_running_loop(), local_redis(session.call.context).waiters
     deadline = loop.time() + wait.timeout_ms / 1000 if wait.timeout_ms else None
 
     async def attempt(*, expects_nothing: bool = False) -> Any:

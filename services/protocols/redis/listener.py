@@ -21,23 +21,24 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 
+from .client_state.abandoned_commands import AbandonedCommandDetector
+from .client_state.memory_budget import HOLDER_BYTES_PER_SECOND_MIN, MemoryBudget
 from .client_state.subscription_table import SubscriptionTable
 from .client_state.tracking import Tracking
 from .client_state.waiters import Waiters
 from .client_state.watches import Watches
 from .commands.server.client_tracking import forget
-from .connection.abandoned_commands import AbandonedCommandDetector
 from .connection.connection import RedisConnection
 from .connection.local_hits import KNOWN_READS_MS, known_reads
-from .connection.memory_budget import HOLDER_BYTES_PER_SECOND_MIN, MemoryBudget
 from .failover.sentinel import AGREED_NAME, Sentinel, run_id
 from .monitoring.command_metrics import CommandCounts
 from .monitoring.info_counters import Statistics
 from .monitoring.monitors import Monitors
+from .parts import LocalRedis
 from .pubsub.channels import SWITCHED, Channels
-from .pubsub.subscribers import subscribers_of
 from .resp.errors import from_api
 from .resp.replies import RedisError, encode
+from .runners import CommandRunners
 from .session import Session, Sessions
 from .staging.call import RedisCall
 
@@ -64,9 +65,9 @@ class _Unencrypted(asyncio.Protocol):
 
 
 class RedisListener:
-    """The protocol factory for the Redis port. See `services.protocols.http.listeners.listen_to`."""
+    """The protocol factory for the Redis port. See `common.net.listening.listen_to`."""
 
-    def __init__(self, context: NodeContext, connections_max: int) -> None:
+    def __init__(self, context: NodeContext, runners: CommandRunners, connections_max: int) -> None:
         settings = context.settings
         self.limits = Limits(
             connections_max=connections_max,
@@ -77,24 +78,32 @@ class RedisListener:
         holder_rate = max(HOLDER_BYTES_PER_SECOND_MIN, settings.body_bytes_per_second_min)
         self._holder_limits = replace(self.limits, bytes_per_second_min=holder_rate)
         self.context = context
-        context.parts[MemoryBudget] = MemoryBudget(settings.cache_command_bytes_max)
         # Maintain the index of patterns from the start, so that the first `PUBLISH` does not have to build it.
-        subscribers_of(context)
-        self._subscription_table = context.parts[SubscriptionTable] = SubscriptionTable(context)
-        self._channels = context.parts[Channels] = Channels(context, self._subscription_table)
-        context.parts[Waiters] = Waiters(replica_of(context), self._subscription_table)
-        context.parts[Tracking] = Tracking(replica_of(context))
-        context.parts[Watches] = Watches(context.nodes[GROUP])
-        self._sessions = context.parts[Sessions] = Sessions()
-        context.parts[CommandCounts] = CommandCounts(context.metrics)
-        self._statistics = context.parts[Statistics] = Statistics(context, connections_max)
-        context.parts[SlowCommands] = SlowCommands()
+        runners.views.subscribers()
+        table, counts = SubscriptionTable(context), CommandCounts(context.metrics)
+        channels = Channels(context, table)
         self._monitors = Monitors()
-        detector = context.parts[AbandonedCommandDetector] = AbandonedCommandDetector()
+        detector = AbandonedCommandDetector()
         context.nodes[GROUP].on_pulse(detector.tick)
         forgetting = Chore(known_reads.clear, KNOWN_READS_MS, context.environment.clock_ms)
         context.nodes[GROUP].on_pulse(forgetting.run_if_due)
-        self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)
+        self.sentinel = Sentinel(context, channels, self._on_declining)
+        self._local = context.services.redis = LocalRedis(
+            runners=runners,
+            budget=MemoryBudget(settings.cache_command_bytes_max),
+            subscription_table=table,
+            channels=channels,
+            waiters=Waiters(replica_of(context), table),
+            tracking=Tracking(replica_of(context)),
+            watches=Watches(context.nodes[GROUP]),
+            sessions=Sessions(),
+            counts=counts,
+            statistics=Statistics(context, counts, connections_max),
+            slow_log=SlowCommands(),
+            abandoned_commands=detector,
+            sentinel=self.sentinel,
+        )
+        context.redis_port.slow_log = self._local.slow_log
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}
         self._by_address: Counter[str] = Counter()
@@ -119,8 +128,8 @@ class RedisListener:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(aligned(CHECK_SECONDS))
-            self._subscription_table.send()
-            self._statistics.measure()
+            self._local.subscription_table.send()
+            self._local.statistics.measure()
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())
 
@@ -168,7 +177,7 @@ class RedisListener:
         """
         if self._is_leaving or not self.sentinel.declines(AGREED_NAME):
             return
-        sessions = [session for session in self._sessions if session.uses(b"go-redis")]
+        sessions = [session for session in self._local.sessions if session.uses(b"go-redis")]
         watching = {each.call.asked_from for each in sessions if SWITCHED in each.subscriptions.get(CHANNEL, ())}
         for connection, address in self._open.items():
             session = connection.session
@@ -187,9 +196,9 @@ class RedisListener:
         limits = self.limits
         if len(self._open) > limits.connections_max or self._by_address[address] > limits.connections_per_address_max:
             self.count_refused("too_many_connections")
-            self._statistics.rejected_connections += 1
+            self._local.statistics.rejected_connections += 1
             raise RedisError("ERR max number of clients reached")
-        self._statistics.accepted_connections += 1
+        self._local.statistics.accepted_connections += 1
         reached, has_network = transport.get_extra_info("sockname")[:2], bool(self.context.settings.site_internal)
         session = Session(
             RedisCall(self.context, address),
@@ -199,17 +208,21 @@ class RedisListener:
             output=connection.output,
             reached=reached,
             monitors=self._monitors,
+            runners=self._local.runners,
+            tracking=self._local.tracking,
+            watches=self._local.watches,
+            slow_log=self._local.slow_log,
             is_internal=has_network and is_neighbour(address, reached[0]),
         )
         # A client that connects during `hand_over` gets no reply, and is disconnected with the others.
         session.is_ending = self._is_leaving
-        self._sessions[session] = None
+        self._local.sessions[session] = None
         return session
 
     def _on_close(self, connection: RedisConnection) -> None:
         if connection.session is not None:
-            del self._sessions[connection.session]
-            self._channels.on_closed(connection.session)
+            del self._local.sessions[connection.session]
+            self._local.channels.on_closed(connection.session)
             self._monitors.pop(connection.session.output, None)
             forget(connection.session)
             connection.session.end_transaction()

@@ -9,7 +9,7 @@ from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.versions import ORDERED_SINCE
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.reading import Row, read_rows, wait_released
 
 from .staging.call import RedisCall
@@ -25,10 +25,10 @@ from .writes.pending import OnDone
 class LocalReads:
     """The methods may raise the errors of `Call.replicate`."""
 
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, views: Views) -> None:
         self._context = context
         self._node = context.nodes[GROUP]
-        self._views = context.parts[Views]
+        self._views = views
         self._call = RedisCall(context, "")
         #: Lets only one long run proceed at a time.
         self._long_run = asyncio.Lock()
@@ -85,7 +85,7 @@ class LocalReads:
         batch = Batch(staged)
         if batch.add(Job(request)) is not Verdict.RAN or staged.changes or staged.messages or staged.loaded:
             return None
-        self._context.parts[Coherence].uses.record(map(store.row, staged.versions))
+        local_cache(self._context).coherence.uses.record(map(store.row, staged.versions))
         await wait_released(self._call, self._node.applied_index())
         if on_done is not None:
             on_done(staged.versions, frozenset(), 0)

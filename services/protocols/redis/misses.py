@@ -9,8 +9,7 @@ from typing import Any
 
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.sharing import Sharing
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.request_limits import limits_of
 
@@ -26,7 +25,7 @@ class Misses:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._node = replica_of(context)
-        self._coherence = context.parts[Coherence]
+        self._coherence = local_cache(context).coherence
         self._call = RedisCall(context, "")
         #: The reads that have no ReadIndex request yet. A request proves nothing for a read that began after it.
         self._waiting: Reads = []
@@ -57,7 +56,7 @@ class Misses:
         except Exception as error:
             _fail(reads, error)
             return
-        self._context.parts[Sharing].count_remote_reads(sum(absent))
+        local_cache(self._context).sharing.count_remote_reads(sum(absent))
         self._context.metrics.served.cache_reads += sum(absent)
         self._context.metrics.cache_miss_total.add(sum(absent))
         for (_, answered), is_absent in zip(reads, absent, strict=True):

@@ -3,33 +3,23 @@
 If the port is unavailable, the node reports a warning and keeps running, because its other protocols still work.
 """
 
+from mufakat_server.common.net.listening import OpenPort, listen_to
+from mufakat_server.common.net.ports import CannotListen
 from mufakat_server.common.system.descriptors import ConnectionQuotas
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.yielding import in_batches
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.node.exit_reasons import CannotListen, advice_for
+from mufakat_server.services.base.node.exit_reasons import advice_for
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.protocols.http.listeners import OpenPort, listen_to
+from mufakat_server.services.cache.replica import replica_of
 
 from .failover.availability import NO_PORT, QUESTION
 from .listener import RedisListener
-from .local_reads import LocalReads
-from .misses import Misses
-from .session import Sessions
-from .views import Views
-from .writes.field_sweeper import FieldSweeper
-from .writes.forwarder import Forwarder
-from .writes.receiver import Receiver
-from .writes.stalls import StallRecords
+from .parts import local_redis
+from .runners import CommandRunners
 
 logger = get_logger("services.redis.port")
-
-
-def attach(context: NodeContext) -> None:
-    """Lets this node run Redis commands. A leader needs this even if its own port is off."""
-    for part in (Views, StallRecords, Receiver, LocalReads, Misses, Forwarder, FieldSweeper):
-        context.parts[part] = part(context)
 
 
 class RedisPort:
@@ -39,23 +29,24 @@ class RedisPort:
         self._context = context
         self._quotas = quotas
         self._tasks = Background()
+        self._runners: CommandRunners | None = None
         self._opened: tuple[RedisListener, OpenPort] | None = None
 
     async def open(self) -> None:
         context, settings = self._context, self._context.settings
         if GROUP not in context.nodes:
             return
-        context.nodes[GROUP].peers.answer_probes(QUESTION, lambda: NO_PORT)
-        attach(context)
+        replica_of(context).peers.answer_probes(QUESTION, lambda: NO_PORT)
+        runners = self._runners = CommandRunners(context)
         if not settings.redis_port:
             if busy := settings.redis_port_busy:
-                context.redis_problem = (
+                context.redis_port.problem = (
                     f"the Redis port of {context.node_id} is off, because port {busy} was in use when the cluster "
                     f"started. Free that port, or choose others with `mufakat config set redis-port={busy + 10}`. "
                     "Then run `mufakat down` and `mufakat up`"
                 )
             return
-        listener = RedisListener(context, self._quotas.clients)
+        listener = RedisListener(context, runners, self._quotas.clients)
         self._tasks.start("check Redis clients", listener.look())
         try:
             port = await listen_to(
@@ -72,13 +63,13 @@ class RedisPort:
                 problem=str(error),
                 advice=f"{advice_for(error)}; MUFAKAT_REDIS_PORT=0 disables the port",
             )
-            context.redis_problem = (
+            context.redis_port.problem = (
                 f"the Redis port of {context.node_id} is off, because port {settings.redis_port} could not be opened "
                 f"({advice_for(error)}). The node tries again at its next start"
             )
             return
         self._opened = listener, port
-        context.serves_redis = True
+        context.redis_port.is_open = True
         self._tasks.start("probe the Redis nodes", listener.sentinel.availability.start())
 
     async def hand_over(self) -> None:
@@ -98,8 +89,10 @@ class RedisPort:
 
 async def disconnect_revoked(context: NodeContext) -> int:
     """Returns the number of closed connections."""
+    if context.services.redis is None:
+        return 0
     closed = 0
-    async for session in in_batches(list(context.parts.get(Sessions) or ())):
+    async for session in in_batches(list(local_redis(context).sessions)):
         if session.call.token is not None and not context.tokens.allows(session.call.token):
             # Without this, the node would still run the commands that it has already received.
             session.is_ending = True

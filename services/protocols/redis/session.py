@@ -19,18 +19,17 @@ from .client_state.output import Output
 from .client_state.tracking import TrackedClient, Tracking
 from .client_state.waiters import Waiter
 from .client_state.watches import Watch, Watches
-from .local_reads import LocalReads
 from .monitoring.monitors import Monitors
 from .resp.key_names import name_of
 from .resp.parser import ARGUMENT_OVERHEAD_BYTES
 from .resp.redaction import shortened, unless_token
 from .resp.replies import RedisError
+from .runners import CommandRunners
 from .scripts.permission import check_lua, uses_lua
 from .staging.call import RedisCall
 from .staging.changes import StagedChanges
 from .staging.types import RowNotRead
 from .table import Arguments, Command, find
-from .writes.forwarder import Forwarder
 from .writes.messages import CommandRequest
 
 #: Commands that `MULTI` does not queue.
@@ -53,7 +52,7 @@ WORDS_PER_ITEM = COMMAND_WORDS + 6
 
 
 class QueuedSize:
-    """The size of the commands since `MULTI`. `connection.memory_budget` limits the sum of all transactions."""
+    """The size of the commands since `MULTI`. `client_state.memory_budget` limits the sum of all transactions."""
 
     def __init__(self) -> None:
         self._words = 0
@@ -106,7 +105,12 @@ class Session:
     output: Output
     #: The address at which the client has reached this node.
     reached: Address
+    #: All sessions of the node share these five parts.
     monitors: Monitors
+    runners: CommandRunners
+    tracking: Tracking
+    watches: Watches
+    slow_log: SlowCommands
     #: True if the client is in the container network of the nodes (setting `site_internal`).
     is_internal: bool = False
     #: RESP version: 2 or 3.
@@ -202,7 +206,7 @@ class Session:
 
     async def run_data_command(self, command: Command, arguments: Arguments) -> Any:
         """Runs a command that works on keys, and returns its reply or raises its error."""
-        keys, reads = command.keys_of(arguments) if command.is_read else None, self.call.context.parts[LocalReads]
+        keys, reads = command.keys_of(arguments) if command.is_read else None, self.runners.reads
         if keys is not None and len(keys) <= (READ_KEYS_MAX if command.name == "mget" or reads.is_atomic else 1):
             try:
                 return await self._read(command, arguments, keys)
@@ -222,13 +226,13 @@ class Session:
     ) -> list[Any]:
         """Runs one command or transaction, and returns its outcomes or raises its error. With `is_read`, the keys
         that it reads are tracked for client-side caching. Set `tries_locally` if it probably changes nothing."""
-        on_done, parts = self._on_read if is_read else self._on_written, self.call.context.parts
-        outcomes: list[Any] | None = await parts[LocalReads].run(request, on_done) if tries_locally else None
+        on_done = self._on_read if is_read else self._on_written
+        outcomes: list[Any] | None = await self.runners.reads.run(request, on_done) if tries_locally else None
         if outcomes is None:
-            pending = parts[Forwarder].submit(request, on_done)
+            pending = self.runners.forwarder.submit(request, on_done)
             if self.waiter is not None:
                 # Do not pop for a client that disconnects in the meantime, because the element would be lost.
-                self.waiter.when_ended(partial(parts[Forwarder].withdraw, pending))
+                self.waiter.when_ended(partial(self.runners.forwarder.withdraw, pending))
             outcomes = await pending.answered
         if outcomes and isinstance(outcomes[0], Exception):
             raise outcomes[0]
@@ -236,7 +240,7 @@ class Session:
 
     def submit_batch(self, batch: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
         """Runs the commands in order and returns a future with their outcomes. See `Forwarder.submit`."""
-        forwarder = self.call.context.parts[Forwarder]
+        forwarder = self.runners.forwarder
         return forwarder.submit(self.request([*map(_WORDS, batch)])).answered
 
     async def _read(self, command: Command, arguments: Arguments, keys: Arguments) -> Any:
@@ -244,7 +248,7 @@ class Session:
         key_bytes = limits_of(context).key_bytes
         names = [name_of(key, key_bytes, self.database) for key in keys]
         run = partial(_run_on_staged, self, command, arguments)
-        reply, versions = await context.parts[LocalReads].read(names, run)
+        reply, versions = await self.runners.reads.read(names, run)
         self._on_read(versions, frozenset(), 0)
         return reply
 
@@ -255,7 +259,7 @@ class Session:
     def _on_read(self, versions: Mapping[str, int], changed: Set[str], index: int) -> None:
         self._on_written(versions, changed, index)
         if self.tracked is not None and self.tracked.keeps:
-            self.call.context.parts[Tracking].note(self.tracked, versions)
+            self.tracking.note(self.tracked, versions)
 
     def _check_access(self, command: Command, arguments: Arguments) -> None:
         """Raises `RedisError` if the client's token does not permit the command or the keys that it names."""
@@ -289,9 +293,9 @@ class Session:
     def log_slow(self, words: Arguments, seconds: float, token: Token | None) -> None:
         """Adds an entry to the slow log. `token` has run the command, and decides who may see the entry."""
         context = self.call.context
-        slow = context.parts[SlowCommands]
+        slow = self.slow_log
         shown = tuple(shortened(words, context.tokens, words_max=SLOW_WORDS_MAX, word_bytes_max=SLOW_WORD_BYTES_MAX))
-        time_s, address = context.wall_clock.now_ms() // 1000, self.connection.usage.address
+        time_s, address = context.host_state.wall_clock.now_ms() // 1000, self.connection.usage.address
         name = self.redacted(self.name)
         slow.add(SlowCommand(slow.next_id, time_s, round(seconds * 1e6), shown, address, name, token))
 
@@ -333,7 +337,7 @@ class Session:
 
     def unwatch(self) -> None:
         if self.watch is not None:
-            self.call.context.parts[Watches].end(self.watch)
+            self.watches.end(self.watch)
             self.watch = None
 
     def _enqueue(self, queue: list[tuple[Command, Arguments]], command: Command, arguments: Arguments) -> str:

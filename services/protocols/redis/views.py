@@ -1,7 +1,7 @@
 """Creates the views of the keys on which Redis commands run, and owns a node's Lua interpreters."""
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache.reading import Row
@@ -13,6 +13,7 @@ from .notifications.key_events import announce_expired_fields
 from .scripts.lua import Interpreter
 from .staging.cached_key import CachedKey
 from .staging.changes import StagedChanges
+from .staging.subscribers import Subscribers
 
 
 class Views:
@@ -22,11 +23,14 @@ class Views:
         self._interpreter = self.new_interpreter()
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
         self.scripts = Scripts()
+        #: Returns the subscribers of all nodes. The first call builds the index of their patterns.
+        self.subscribers = cache(partial(Subscribers, self._node))
         self.cached_key = CachedKey(
             context,
             lambda _: None,
             now_ms=0,
             interpreter=self._interpreter,
+            subscribers=self.subscribers,
             find_script=self.scripts.get,
             is_partial=True,
         )
@@ -54,6 +58,7 @@ class Views:
             find,
             now_ms=now_ms,
             interpreter=self._interpreter,
+            subscribers=self.subscribers,
             find_script=(store.scripts if is_upgraded else self.scripts).get,
             is_upgraded=is_upgraded,
             is_partial=is_partial,

@@ -68,7 +68,7 @@ class SqsCall(HttpCall["QueueMachine"]):
     @property
     def now_s(self) -> int:
         """The Unix time in whole seconds."""
-        return self.context.wall_clock.now_us() // 1_000_000
+        return self.context.host_state.wall_clock.now_us() // 1_000_000
 
     @property
     def trace_header(self) -> str | None:

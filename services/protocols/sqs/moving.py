@@ -41,7 +41,7 @@ async def start_message_move_task(
         raise SqsError("InvalidParameterValue", "DestinationArn must differ from SourceArn.")
     if to and to.endswith(FIFO) != source.endswith(FIFO):
         raise SqsError("InvalidParameterValue", "DestinationArn must name a queue of the same type as SourceArn.")
-    result = await call.replicate(Move(source, to, per_second or 0, call.context.wall_clock.now_ms()))
+    result = await call.replicate(Move(source, to, per_second or 0, call.context.host_state.wall_clock.now_ms()))
     check(result)
     if not result["ok"]:
         raise SqsError(

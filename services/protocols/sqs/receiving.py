@@ -10,8 +10,8 @@ from hashlib import sha256
 
 from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown
 from mufakat_server.services.base.api.answers import check
-from mufakat_server.services.queue.local.consuming import consume, consumer_args, store_of
-from mufakat_server.services.queue.local.metrics import count_deliveries
+from mufakat_server.services.queue.local.consuming import consume, consumer_args, count_deliveries
+from mufakat_server.services.queue.replica import store_of
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Dequeue, Receive
 from mufakat_server.services.queue.replicated.dequeuing import nothing_for
@@ -59,7 +59,7 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
         visibility_ms_of(params.visibility_timeout),
         waits=wait_s > 0,
         several=is_fifo,
-        wall_ms=call.context.wall_clock.now_ms(),
+        wall_ms=call.context.host_state.wall_clock.now_ms(),
         **consumer_args(call, None),
     )
     result = await _consume_slice(call, command, wait_s)
@@ -141,7 +141,7 @@ def _selector(wanted: Sequence[str]) -> Callable[[str], bool]:
 def _system_attributes(call: SqsCall, delivery: DeliveryResult, noted: Mapping[str, str]) -> dict[str, str]:
     """Returns the system attributes of a message. A missing SentTimestamp is computed from the message's age."""
     held = store_of(call.node()).messages.get(int(delivery["msg_id"]))
-    now_ms = call.context.wall_clock.now_ms()
+    now_ms = call.context.host_state.wall_clock.now_ms()
     age_ms = 0 if held is None else call.node().cluster_time_ms() - held.enqueued_ms
     details = None if held is None else held.details
     first_ms = 0 if details is None else details.first_ms

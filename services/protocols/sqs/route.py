@@ -196,7 +196,7 @@ class SqsResource(web.DynamicResource):
 
     def _token_of(self, request: web.Request, body: bytes) -> Token | None:
         """Authenticates the request and returns its token, or None if authentication is off."""
-        tokens, now_s = self._context.tokens, self._context.wall_clock.now_us() / 1_000_000
+        tokens, now_s = self._context.tokens, self._context.host_state.wall_clock.now_us() / 1_000_000
         if not tokens.are_required:
             return None
         signed = Signed(request.method, request.raw_path, request.headers, body)

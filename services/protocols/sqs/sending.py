@@ -111,7 +111,7 @@ def uuid_of(call: SqsCall, message_id: str) -> str:
     Frameworks parse it as a UUID. It must differ between clusters, because consumers use it to detect duplicates.
     """
     digits = message_id.zfill(18)
-    return f"{_uuid_prefix(call.context.cluster.id)}-8{digits[:3]}-8{digits[3:6]}-{digits[6:]}"
+    return f"{_uuid_prefix(call.context.host_state.cluster.id)}-8{digits[:3]}-8{digits[3:6]}-{digits[6:]}"
 
 
 @lru_cache(maxsize=1)
@@ -147,7 +147,7 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
     }
     sent: dict[str, str | int | None] = {
         headers.TRACE: trace or call.trace_header,
-        headers.SENT: call.context.wall_clock.now_ms(),
+        headers.SENT: call.context.host_state.wall_clock.now_ms(),
     }
     if dedup_id and label_of(queue, "DeduplicationScope") == "messageGroup":
         dedup_id = f"{group} {dedup_id}"

@@ -20,22 +20,21 @@ from typing import TypedDict
 
 from msgspec.structs import replace
 
-from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import Stopping
 from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import store_of
 from ..replicated import queries
-from ..replicated.commands import Dequeue, GiveBack, Nack, Pop
+from ..replicated.commands import Dequeue, Nack, Pop
 from ..replicated.dequeuing import nothing_for
 from ..replicated.machine import QueueMachine
 from ..replicated.results import DequeueResult
-from ..replicated.store import QueueStore
 from .loading import PayloadLoader, unreadable_error
-from .waiting import Waiter, WaitLists
+from .parts import local_queues
+from .waiting import Waiter
 
 #: A waiting consumer also polls at this interval, because installing a Raft snapshot adds messages without waking it.
 RECHECK_S = 1.0
@@ -50,11 +49,6 @@ UNREADABLE_DELAY_MS = 30_000
 class ConsumerFields(TypedDict, total=False):
     consumer: str
     node: str
-
-
-def store_of(node: Replica[QueueMachine]) -> QueueStore:
-    """Returns the queue store of a node. Do not cache the result: installing a snapshot replaces the store."""
-    return node.machine.inner.store
 
 
 def consumer_args(call: Call[QueueMachine], consumer: str | None) -> ConsumerFields:
@@ -75,7 +69,7 @@ async def consume(call: Call[QueueMachine], command: Dequeue | Pop, wait_s: floa
         return await take_if_ready(call, command)
     node = call.node()
     give_up = asyncio.get_running_loop().time() + wait_s
-    with call.context.parts[WaitLists].waiter_in(command.queue) as waiter:
+    with local_queues(call.context).wait_lists.waiter_in(command.queue) as waiter:
         result = await take_if_ready(call, command)
         while "waiting" in result and await wait_ready(call, node, command.queue, waiter, give_up):
             result = await take(call, command)
@@ -149,21 +143,21 @@ async def ask(
 ) -> DequeueResult:
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
     If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
-    node, parts = call.node(), call.context.parts
-    if node.stored_payload_bytes():
+    node, local = call.node(), local_queues(call.context)
+    if local.replica.stored_payload_bytes():
         await _read_ahead(call, command)
     if isinstance(command, Pop):
-        with parts[PayloadLoader].delaying_stop():
+        with local.loader.delaying_stop():
             result = await call.replicate_at(node, command, original)
             if type(result.get("item")) is PayloadRef:
-                await _load_item(parts[PayloadLoader], result)
+                await _load_item(local.loader, result)
         return result
     if call.given_key is not None:
         result = await call.replicate_at(node, command, original)
     else:
-        call.on_undelivered = parts[UndeliveredMessages].requeue
+        call.on_undelivered = local.undelivered.requeue
         result = await call.replicate(command)
-        call.undo = partial(parts[UndeliveredMessages].requeue, result)
+        call.undo = partial(local.undelivered.requeue, result)
     for message in result.get("messages", ()):
         if type(message["payload"]) is PayloadRef:
             await _load_messages(call, result)
@@ -172,7 +166,7 @@ async def ask(
 
 
 async def _read_ahead(call: Call[QueueMachine], command: Dequeue | Pop) -> None:
-    loader = call.context.parts[PayloadLoader]
+    loader = local_queues(call.context).loader
     if isinstance(command, Dequeue):
         await loader.read_ahead(command.queue, command.max)
         return
@@ -202,7 +196,7 @@ async def _load_messages(call: Call[QueueMachine], result: DequeueResult) -> Non
     one message could break the order of its message group."""
     undo, call.undo = call.undo, None
     try:
-        unreadable = await call.context.parts[PayloadLoader].complete(result["messages"])
+        unreadable = await local_queues(call.context).loader.complete(result["messages"])
     except BaseException:
         if undo is not None:
             undo()
@@ -219,23 +213,13 @@ async def _load_messages(call: Call[QueueMachine], result: DequeueResult) -> Non
         await asyncio.gather(*map(call.replicate_without_key, nacks))
     finally:
         # This ignores the messages that are delayed now, because their receipts have ended.
-        call.context.parts[UndeliveredMessages].requeue(result)
+        local_queues(call.context).undelivered.requeue(result)
     raise unreadable_error(unreadable[0], "The message is delayed, and the next request gets other messages.")
 
 
-def unseen(delivery: tuple[int, str]) -> Nack:
-    """Returns a `Nack` for `(message id, receipt)`. The delivery does not count towards `max_deliveries`."""
-    return Nack(*delivery, unseen=True)
-
-
-class UndeliveredMessages(Cancellations[tuple[int, str]]):
-    """Requeues messages that were delivered in the log but never reached their client."""
-
-    def __init__(self, node: Replica[QueueMachine], background: Background) -> None:
-        super().__init__(node, GiveBack, unseen, background)
-
-    def requeue(self, result: DequeueResult) -> None:
-        """Requeues the messages of a dequeue result."""
-        for message in result.get("messages", ()):
-            delivery = (int(message["msg_id"]), message["receipt"])
-            self.add(delivery, delivery)
+def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
+    """Counts messages that this node delivers. `deliveries` has one number per message: 1 for a first delivery."""
+    metrics = call.context.metrics
+    metrics.served.queue_pop += len(deliveries)
+    local_queues(call.context).deliveries.add(queue, len(deliveries))
+    metrics.queue_redelivered_total.add(sum(delivery > 1 for delivery in deliveries))

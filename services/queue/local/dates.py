@@ -17,11 +17,11 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import store_of
 from ..replicated.commands import Enqueue, ReachDate, Send, messages_of, rows_of
 from ..replicated.events import DATES_TOPIC
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SendResult
-from .consuming import store_of
 
 #: The client gets a warning if its date is more than this in the past. This tolerates clock skew and slow clients.
 SKEW_MS_MAX = 60_000
@@ -69,8 +69,10 @@ async def report_dates(context: NodeContext, node: Replica[QueueMachine]) -> Non
         if not node.leads:
             await node.wait_until(lambda: node.leads)
         changed.clear()
-        first = store_of(node).dates.first() if node.leads and not context.wall_clock.is_disputed() else None
-        now_ms = context.wall_clock.now_ms()
+        first = (
+            store_of(node).dates.first() if node.leads and not context.host_state.wall_clock.is_disputed() else None
+        )
+        now_ms = context.host_state.wall_clock.now_ms()
         wait_s = aligned(POLL_S)
         if first is not None and first[0] > now_ms:
             wait_s = min(wait_s, (first[0] - now_ms) / 1000)

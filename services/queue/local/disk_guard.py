@@ -48,7 +48,7 @@ class DiskGuard:
         is_full = not space.free_bytes and not self._is_short
         if is_full or node.machine.version < ReportDisk.SINCE:
             return
-        margin = context.disk_margin_bytes
+        margin = context.space.disk_margin_bytes
         is_short = space.free_bytes < margin and context.node_id in node.configuration.voters
         if is_short and not self._is_short:
             logger.warning("the disk is nearly full, so sends are rejected", free=space.free_bytes, margin=margin)

@@ -9,12 +9,12 @@ from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import Command
 
+from ..replica import store_of
 from ..replicated.commands import Configure, Nack, Reject
 from ..replicated.limits import QUEUE_OVERHEAD_BYTES
 from ..replicated.machine import QueueMachine
 from ..replicated.state import labels_bytes, merged
 from ..replicated.store import QueueStore
-from .consuming import store_of
 from .sending import may_lack_space, shortage
 
 #: While a node lacks space, queues and their labels may use this many bytes in total, and so may schedules. Workers

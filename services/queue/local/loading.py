@@ -15,10 +15,9 @@ from mufakat_server.common.shielding import shield
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.payload_refs import Listed, PayloadRef, bytes_of
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replica import QueueReplica
 from ..replicated.limits import DELIVERY_BYTES_MAX
-from ..replicated.machine import QueueMachine
 from ..replicated.query_results import MessageResult
 from ..replicated.results import DeliveryResult
 
@@ -34,7 +33,7 @@ RECENT_READS = 256
 
 
 class PayloadLoader:
-    def __init__(self, node: Replica[QueueMachine], background: Background) -> None:
+    def __init__(self, node: QueueReplica, background: Background) -> None:
         self._node = node
         self._background = background
         #: The payloads that were read ahead, by message id, oldest first.

@@ -10,7 +10,6 @@ from itertools import islice
 
 from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily, Row
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
-from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
@@ -56,14 +55,6 @@ class Deliveries:
                 yield queue, self._by_queue[queue]
                 left -= self._by_queue[queue]
         yield OTHER_QUEUES, left
-
-
-def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
-    """Counts messages that this node delivers. `deliveries` has one number per message: 1 for a first delivery."""
-    metrics = call.context.metrics
-    metrics.served.queue_pop += len(deliveries)
-    call.context.parts[Deliveries].add(queue, len(deliveries))
-    metrics.queue_redelivered_total.add(sum(delivery > 1 for delivery in deliveries))
 
 
 def measure(

@@ -11,19 +11,16 @@ from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
+from ..replica import store_of
 from ..replicated.arrivals import first_with
-from ..replicated.capacity import exceeded_total, largest_queue
+from ..replicated.capacity import exceeded_total
 from ..replicated.commands import AckThen, ReportDisk, Send, messages_of
 from ..replicated.limits import NEARLY_EMPTY_DIVISOR, RESERVE_DIVISOR
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SendResult
 from ..replicated.store import QueueStore
-from .consuming import store_of
 from .dates import dated_commands, with_warning
-from .disk_guard import DiskGuard
-
-#: The search for the largest queue visits all queues, so its result is reused for this long.
-LARGEST_VALID_MS = 5_000
+from .parts import local_queues
 
 
 async def send(
@@ -33,7 +30,7 @@ async def send(
     `Call.replicate_at`. Also raises `ApiError` (429) if a node lacks space or the queues are full."""
     context, node, has_dates = call.context, call.node(), any(dates)
     if has_dates:
-        now_ms = context.wall_clock.now_ms()
+        now_ms = context.host_state.wall_clock.now_ms()
         command, asked = dated_commands(command, dates, now_ms, node.machine.version)
     if may_lack_space(context, node):
         await _check_nodes(call, command, asked or command)
@@ -67,7 +64,7 @@ class Shortage(CommandResult, total=False):
 
 def may_lack_space(context: NodeContext, node: Replica[QueueMachine]) -> bool:
     """Returns False if `shortage` would find none. It is much cheaper."""
-    return bool(context.parts[DiskGuard].reports) or node.machine.limits.room is not None
+    return bool(local_queues(context).disk_guard.reports) or node.machine.limits.room is not None
 
 
 def shortage(
@@ -77,7 +74,7 @@ def shortage(
     effect: str = "no message was added",
 ) -> Shortage | None:
     """Returns the rejection of new data in `queues`, or None if the nodes have space for it."""
-    if (short := context.parts[DiskGuard].short_node()) is not None:
+    if (short := local_queues(context).disk_guard.short_node()) is not None:
         return Shortage(
             reason="quota",
             detail=f"The disk of {short} is nearly full, so {effect}. Consume or purge messages, or free "
@@ -111,26 +108,10 @@ def _adds_data(store: QueueStore, command: Send) -> bool:
     return any(not each.dedup_id or first_with(store, each.queue, each.dedup_id) is None for each in messages)
 
 
-class LargestQueues:
-    """Remembers which queue uses most of each limit for all messages."""
-
-    def __init__(self, context: NodeContext, node: Replica[QueueMachine]) -> None:
-        self._clock_ms = context.environment.clock_ms
-        self._node = node
-        #: Limit -> the name of the queue, and the time of the search.
-        self._found: dict[str, tuple[str | None, int]] = {}
-
-    def of(self, limit: str) -> str | None:
-        now_ms, found = self._clock_ms(), self._found.get(limit)
-        if found is None or now_ms - found[1] >= LARGEST_VALID_MS:
-            found = self._found[limit] = largest_queue(store_of(self._node), limit), now_ms
-        return found[0]
-
-
 def _check_space(call: Call[QueueMachine], result: CommandResult) -> None:
     """Raises `ApiError` (429) with the name of the largest queue if a limit for all messages has rejected a send."""
     limit = exceeded_total(result)
-    name = None if limit is None else call.context.parts[LargestQueues].of(limit)
+    name = None if limit is None else local_queues(call.context).largest.of(limit)
     if name is not None:
         shown = f"`{name}`" if name.startswith(call.prefixes) else "outside the prefixes of this token"
         raise refused("quota", f"{result['detail']}; the largest queue is {shown}", limit=limit)

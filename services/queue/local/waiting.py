@@ -14,11 +14,11 @@ from contextlib import contextmanager
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
 from mufakat_server.common.structures.sorted_set import SortedSet
-from mufakat_server.raft.hooks import CLOSED_TOPIC, UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..replicated.events import READY_TOPIC_PREFIX, ReadyEvent
+from ..replicated.events import ready_topic
 
 #: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000
@@ -74,9 +74,9 @@ class WaitList:
         #: Sequence numbers of the sleeping consumers.
         self.asleep: SortedSet[int] = SortedSet()
         self._last_number = 0
-        self._unsubscribe = node.subscribe(READY_TOPIC_PREFIX + queue, self.wake)
+        self._unsubscribe = node.subscribe(ready_topic(queue), self.wake)
 
-    def wake(self, count: ReadyEvent) -> None:
+    def wake(self, count: int) -> None:
         """Wakes one consumer for each of `count` ready messages."""
         for _ in range(count):
             number = self.asleep.first()

@@ -14,10 +14,10 @@ from mufakat_server.services.base.api.operation import Names, Operations, fields
 
 from .. import GROUP
 from ..bodies import check_queue, message_id_of
-from ..local.consuming import store_of
 from ..local.growth import check_declaration
 from ..operations import check_queue_name
 from ..ownership import check_move
+from ..replica import store_of
 from ..replicated.commands import Configure
 from ..replicated.machine import QueueMachine
 from ..replicated.store import QueueStore
@@ -115,7 +115,9 @@ async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay
         check_queue(body.to, store_of(call.node()).queues, call.context.settings.name_bytes_max, "to")
     if body.to == body.queue:
         raise bad_request("The field `to` must differ from `queue`.")
-    command = commands.Move(body.queue, body.to or "", body.per_second or 0, call.context.wall_clock.now_ms())
+    command = commands.Move(
+        body.queue, body.to or "", body.per_second or 0, call.context.host_state.wall_clock.now_ms()
+    )
     if command.to:
         # A move creates its target queue.
         await check_declaration(call, Configure(command.to), asked=command)

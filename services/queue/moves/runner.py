@@ -13,7 +13,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..local.consuming import store_of
+from ..replica import store_of
 from ..replicated.machine import QueueMachine
 from ..replicated.store import QueueStore
 from .apply import is_blocked

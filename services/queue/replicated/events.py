@@ -1,14 +1,15 @@
 """The events that the queue state machine emits for the listeners of its node."""
 
-#: When messages become ready, an event is emitted whose topic is this prefix and the name of their queue.
-READY_TOPIC_PREFIX = "queue:"
-#: The body of that event: the number of messages that became ready.
-ReadyEvent = int
+from mufakat_server.raft.events import Topic
 
-#: This event makes the leader look up the earliest date again. It is emitted when dates are added or reached. Its
-#: body is None.
-DATES_TOPIC = "queue.dates"
+#: This event makes the leader look up the earliest date again. It is emitted when dates are added or reached.
+DATES_TOPIC = Topic[None]("queue.dates")
 
-#: The topic of a `DiskEvent`, which has the two fields of a `ReportDisk` and the cluster time of its entry.
-DISK_TOPIC = "queue.disk"
+#: The two fields of a `ReportDisk`, and the cluster time of its entry.
 DiskEvent = tuple[str, bool, int]
+DISK_TOPIC = Topic[DiskEvent]("queue.disk")
+
+
+def ready_topic(queue: str) -> Topic[int]:
+    """Returns the topic that reports how many messages of this queue have become ready."""
+    return Topic("queue:" + queue)

@@ -21,7 +21,7 @@ from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE
 
 from ..moves.scope import MoveScope
 from .dedup import DedupIds
-from .events import READY_TOPIC_PREFIX
+from .events import ready_topic
 from .fifo import Fifo
 from .limits import (
     BYTES_DEFAULT,
@@ -204,8 +204,8 @@ class Queue:
         self, name: str, settings: QueueSettings | None = None, counters: QueueCounters | None = None
     ) -> None:
         self.name = name
-        #: The topic of the `ReadyEvent` that is emitted when messages become ready.
-        self.topic = READY_TOPIC_PREFIX + name
+        #: The topic of the event that is emitted when messages become ready.
+        self.topic = ready_topic(name)
         self.settings = settings or PLAIN
         self.counters = counters or QueueCounters()
         #: One lane per priority that was used, highest priority first.

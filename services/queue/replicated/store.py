@@ -30,7 +30,6 @@ from ..sweeps.scope import NO_SCOPE
 from ..sweeps.state import Sweeps
 from .commands import Enqueue
 from .deadlines import DeadlineCalendar
-from .events import ReadyEvent
 from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
 from .message_table import MessageTable
 from .messages import (
@@ -437,7 +436,7 @@ class QueueStore:
         if not message.group:
             self.announce_ready(context, queue, 1)
 
-    def announce_ready(self, context: ApplyContext, queue: Queue, count: ReadyEvent) -> None:
+    def announce_ready(self, context: ApplyContext, queue: Queue, count: int) -> None:
         """Emits an event that wakes up to `count` consumers that wait at this node, unless the queue is paused."""
         if not queue.settings.paused:
             context.events.append((queue.topic, count))

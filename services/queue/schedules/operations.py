@@ -86,7 +86,7 @@ async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Sched
     settings = call.context.settings
     command = bodies.schedule_of(
         body,
-        call.context.wall_clock.now_ms(),
+        call.context.host_state.wall_clock.now_ms(),
         name_bytes_max=settings.name_bytes_max,
         value_bytes_max=settings.value_bytes_max,
     )

@@ -24,8 +24,8 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..local.consuming import store_of
 from ..local.sending import shortage
+from ..replica import store_of
 from ..replicated.machine import QueueMachine
 from .commands import Fire, Firing
 from .due_times import BadTimes, DueTimes, SharedTimes, shown_moment
@@ -82,10 +82,10 @@ async def fire_schedules(context: NodeContext, node: Replica[QueueMachine]) -> N
     """Fires schedules when they are due. Sleeps at most `POLL_S`, because the wall clock can jump."""
     period, times = FiringPeriod(), SharedTimes()
     while True:
-        while not node.leads or context.wall_clock.is_disputed():
+        while not node.leads or context.host_state.wall_clock.is_disputed():
             period = FiringPeriod()
             await node.wait_until(lambda: node.leads)
-        now_ms = context.wall_clock.now_ms()
+        now_ms = context.host_state.wall_clock.now_ms()
         since_ms = period.since(now_ms, context.environment.clock_ms())
         if shortage(context, node) is not None:
             # Nothing fires while a node lacks space. That is an interruption, so the `missed` policy must apply.
@@ -213,7 +213,7 @@ async def review_schedules(context: NodeContext, node: Replica[QueueMachine]) ->
         while not node.leads:
             known_ms = None
             await node.wait_until(lambda: node.leads)
-        ahead_ms = context.wall_clock.now_ms() - context.environment.clock_ms()
+        ahead_ms = context.host_state.wall_clock.now_ms() - context.environment.clock_ms()
         if known_ms is None or abs(ahead_ms - known_ms) > CLOCK_SET_MS:
             known_ms = ahead_ms
             await _review_all(context, node)
@@ -223,7 +223,7 @@ async def review_schedules(context: NodeContext, node: Replica[QueueMachine]) ->
 async def _review_all(context: NodeContext, node: Replica[QueueMachine]) -> None:
     last, times = "", SharedTimes()
     while node.leads and (some := [*islice(store_of(node).schedules.named("", last), REVIEWED_MAX)]):
-        now_ms = context.wall_clock.now_ms()
+        now_ms = context.host_state.wall_clock.now_ms()
         reviewed = in_slices(fix_times(schedule, now_ms, times) for schedule in some)
         wrong = tuple([each async for each in reviewed if each is not None])
         if not wrong or await _try_propose(node, Fire(wrong, now_ms + RETRY_MS)):

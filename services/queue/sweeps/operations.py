@@ -13,8 +13,8 @@ from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Operations, fields, get, post
 
 from .. import GROUP, bodies
-from ..local.consuming import store_of
 from ..operations import check_queue_name
+from ..replica import store_of
 from ..replicated import commands
 from ..replicated.machine import QueueMachine
 from ..replicated.results import Limit, SweepResult

@@ -20,7 +20,7 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 
-from ..local.consuming import store_of
+from ..replica import store_of
 from ..replicated.commands import Delete, Purge, Redrive
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SweepResult

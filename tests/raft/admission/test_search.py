@@ -21,7 +21,7 @@ ANY_DISK = Bug(
 FORGETS = Bug(
     "evidence counts for one round only",
     "raft.admission.applicant:Applicant.on_replies",
-    "_record_evidence(core)",
+    "core.group_found(EMPTY)",
     "return next(iter(_with(replies, ADMITTED)), None)",
 )
 NEVER_INVITES = Bug("a bound disk waits for a leader", "raft.admission.answers:_invites", "is_bound and", "False and")

@@ -216,7 +216,7 @@ class Group:
         def leads() -> bool:
             for leader in self.leaders:
                 if leader is not node:
-                    leader.transfer_leadership(node.id)
+                    leader.leadership.maybe_start(node.id)
             return self.leaders == [node]
 
         await eventually(leads)

@@ -26,18 +26,23 @@ class AdmittingGroup(Group):
         return self
 
     def run(self, id: str, *, joins: bool = False, joins_itself: bool = False, **config: Any) -> RaftNode:
-        """Starts a node as `services.app` does. The node needs admission if its disk is empty."""
+        """Starts a node as `raft.host` does. The node needs admission if its disk is empty."""
         node = self.start(id, voters=() if joins else self.ids, must_be_admitted=True, **config)
         founders = {founder: f"{founder}:1" for founder in self.ids}
         admission = Joining(
-            node,
             JoinSettings(address=f"{id}:1", founders=founders, joins=joins, joins_itself=joins_itself),
+            group=node.group,
+            core=node.core,
+            condition=node.condition,
+            machine=node.machine,
+            responder=node.join_responder,
+            now_ms=node.now_ms,
+            admit=node.admit,
             directory=MEMORY_DIRECTORY,
             files=self.files[id],
             ask=lambda _, address, request: self.network.ask(id, address.removesuffix(":1"), request),
             knows_group_ids=lambda peer: peer in self.nodes and peer not in self.earlier_version,
             announce=lambda _: pytest.fail("no disk went back in time"),
-            begin_version0=lambda: pytest.fail("the log began with the first version"),
         )
         if id in self.earlier_version:
             node.core.admission.new_group_id = None

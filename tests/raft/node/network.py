@@ -2,7 +2,7 @@
 
 import asyncio
 
-from mufakat_server.raft.admission import joining, trust
+from mufakat_server.raft.admission import trust
 from mufakat_server.raft.admission.group_identity import ANY_GROUP_ID, may_be_the_same
 from mufakat_server.raft.admission.messages import JoinReply, JoinRequest
 from mufakat_server.raft.core.types import NodeId
@@ -65,7 +65,7 @@ class MemoryNetwork:
         if receiver is None or (sender, to) in self._cut:
             return None
         known = self.receivers[sender].machine.known
-        return await joining.answer(receiver, request, self._group_id_of(sender), known=known)
+        return await receiver.join_responder.answer(request, self._group_id_of(sender), known=known)
 
     def reached(self, sender: NodeId, to: NodeId) -> RaftNode:
         if to not in self.receivers or (sender, to) in self._cut:

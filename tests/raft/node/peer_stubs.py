@@ -11,11 +11,13 @@ from aiohttp.test_utils import TestClient
 
 from mufakat_server.raft.admission.cluster_id import ClusterId
 from mufakat_server.raft.admission.group_identity import UNKNOWN_GROUP_ID
+from mufakat_server.raft.admission.joining import JoinResponder
 from mufakat_server.raft.admission.trust import reported_group_id
 from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply
 from mufakat_server.raft.core.types import Configuration, HardState
-from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.messaging.peer_messages import PeerMessage
+from mufakat_server.raft.messaging.queries import Queries
+from mufakat_server.raft.runtime.condition import Condition
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.codec import encode, encode_for, take_frame
 from mufakat_server.raft.transport.identity import NODE_HEADER, Identity
@@ -34,11 +36,12 @@ class StubNode:
 
     def __init__(self) -> None:
         self.id, self.group = "a", "lock"
-        self.admitted = True
-        self.service = ServiceHooks(count_waiting=lambda: 0)
+        self.condition = Condition()
         self.config = SimpleNamespace(group="lock", replaces_empty=False)
         self.received: list[Any] = []
         self.core = Replica("a", CONFIGURATION, disk=Disk(HardState(3), entries(*[3] * 9))).core
+        self.join_responder = JoinResponder(self.config, self.core, None, None, None)
+        self.peers = Queries(self.core, self.condition, None, None, lambda question: question + b"?")
         self.follow("c")
 
     @property

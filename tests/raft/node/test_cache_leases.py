@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.hooks import RESTORED_TOPIC, ServiceHooks
+from mufakat_server.raft.events import RESTORED_TOPIC
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine

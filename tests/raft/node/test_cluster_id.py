@@ -141,7 +141,7 @@ async def test_admission_request_to_another_cluster_reports_the_mismatch(cluster
 async def test_node_learns_the_cluster_id_only_from_its_leader_and_after_its_admission(cluster, node, client):
     """Any other node with the secret could belong to another cluster."""
     node.follow("c")
-    for peer, node.admitted, learned in (("b", True, ""), ("c", False, ""), ("c", True, "c-1")):
+    for peer, node.condition.admitted, learned in (("b", True, ""), ("c", False, ""), ("c", True, "c-1")):
         node.received.clear()
         async with client.ws_connect("/raft/stream", headers=headers_of(peer, "b1", cluster="c-1")) as stream:
             await stream.send_bytes(encode_frame([("lock", AppendEntries(peer, "a", 3, 1, 9, 3, 9))]))

@@ -20,7 +20,7 @@ async def fill(group: Group, node: RaftNode) -> None:
     group.files[node.id].full = True
     other = next(each for each in group.nodes.values() if each is not node)
     writing = asyncio.ensure_future(other.propose(b"notice"))
-    await eventually(lambda: node.is_disk_full)
+    await eventually(lambda: node.condition.is_disk_full)
     # The write may stay pending until the request timeout.
     writing.cancel()
     await asyncio.gather(writing, return_exceptions=True)
@@ -53,7 +53,7 @@ async def test_node_with_a_full_disk_rejects_writes_and_resumes_without_loss(gro
     assert "disk is full" in leader.status().not_ready_reason
 
     group.files[leader.id].full = False
-    await eventually(lambda: not leader.is_disk_full)
+    await eventually(lambda: not leader.condition.is_disk_full)
     commands = await caught_up(group)
     await leader.propose(b"served again")
 

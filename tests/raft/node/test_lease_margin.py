@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from mufakat_server.raft.hooks import PAUSED_TOPIC
+from mufakat_server.raft.events import PAUSED_TOPIC
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.raft.core.lease_tools import AGREED, acknowledged, answer, heartbeat, leading
 from tests.services.protocols.redis.tools import said

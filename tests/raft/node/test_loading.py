@@ -128,7 +128,7 @@ async def test_node_is_ready_only_after_applying_all_entries_committed_before_it
 
         again = group.run("c")
 
-        assert again.admitted
+        assert again.condition.admitted
         await each_turn_until(lambda: again.status().ready)
         assert again.machine.commands == leader.machine.commands and again.core.is_voter
         await group.all_bound()

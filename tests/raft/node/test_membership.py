@@ -5,7 +5,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from mufakat_server.raft.admission.joining import answer
 from mufakat_server.raft.admission.messages import TOO_OLD, WAIT, JoinReply, JoinRequest
 from mufakat_server.raft.core.errors import ConfigurationBusy
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
@@ -47,8 +46,8 @@ async def test_new_group_starts_when_a_majority_is_running():
     """Until then no node campaigns or votes, because a single empty node cannot know whether it was wiped."""
     async with AdmittingGroup(leader_wait_ms=100, request_timeout_ms=200) as group:
         first = group.run("a")
-        await eventually(lambda: "2 of a, b, c are running; running so far: 1" in first.not_ready_reason)
-        assert not first.admitted and not first.status().ready
+        await eventually(lambda: "2 of a, b, c are running; running so far: 1" in first.condition.admission_problem)
+        assert not first.condition.admitted and not first.status().ready
         with pytest.raises(NotDone, match="1 of 3 nodes"):
             await first.propose(b"x")
         with pytest.raises(NoLeader):
@@ -57,7 +56,7 @@ async def test_new_group_starts_when_a_majority_is_running():
         group.run("b")
 
         await group.leader()
-        assert all(node.admitted for node in group.nodes.values())
+        assert all(node.condition.admitted for node in group.nodes.values())
 
 
 # Wiped disks
@@ -71,15 +70,15 @@ async def test_wiped_node_is_rejected_until_it_is_removed_and_added_again(group,
     await group.crash(wiped)
     group.wipe(wiped)
     node = group.run(wiped, joins_itself=joins_itself)
-    await eventually(lambda: f"mufakat member remove {wiped}" in node.not_ready_reason)
-    assert not node.admitted and not node.status().ready
+    await eventually(lambda: f"mufakat member remove {wiped}" in node.condition.admission_problem)
+    assert not node.condition.admitted and not node.status().ready
 
     await leader.membership.change(remove(wiped))
     if not joins_itself:
-        await eventually(lambda: "not a member of" in node.not_ready_reason)
+        await eventually(lambda: "not a member of" in node.condition.admission_problem)
         await leader.membership.change(add(wiped))
 
-    await eventually(lambda: node.core.is_voter and not node.not_ready_reason)
+    await eventually(lambda: node.core.is_voter and not node.condition.admission_problem)
     assert await node.propose(b"y") == 2
 
 
@@ -92,7 +91,7 @@ async def test_wiped_majority_creates_no_new_group_while_a_survivor_responds(gro
     nodes = [group.run(id) for id in ("a", "b")]
     await asyncio.sleep(2)
 
-    assert not any(node.admitted for node in nodes)
+    assert not any(node.condition.admitted for node in nodes)
 
 
 @pytest.mark.parametrize("joins", [False, True])
@@ -110,15 +109,15 @@ async def test_admitted_node_without_entries_does_not_help_to_create_a_new_group
 
     group.network.deliver = without_entries
     late = group.run("c", joins=joins)
-    await eventually(lambda: late.admitted and late.core.state.leader != NO_NODE)
+    await eventually(lambda: late.condition.admitted and late.core.state.leader != NO_NODE)
 
     await group.crash("a", "b")
     group.wipe("b")
     await eventually(lambda: late.core.state.leader == NO_NODE)
     wiped = group.run("b")
-    await eventually(lambda: "no leader that could admit it" in wiped.not_ready_reason)
+    await eventually(lambda: "no leader that could admit it" in wiped.condition.admission_problem)
 
-    assert not wiped.admitted
+    assert not wiped.condition.admitted
 
 
 async def test_newly_elected_leader_defers_admission_instead_of_rejecting(leader):
@@ -126,7 +125,7 @@ async def test_newly_elected_leader_defers_admission_instead_of_rejecting(leader
     leader.versions.check = Mock(side_effect=ConfigurationBusy("not all is applied"))
     incarnation = leader.core.configuration.incarnation_of("b")
 
-    reply = await answer(leader, JoinRequest("b", incarnation, "b:1"))
+    reply = await leader.join_responder.answer(JoinRequest("b", incarnation, "b:1"))
 
     assert reply.verdict == WAIT
 
@@ -141,8 +140,8 @@ async def test_no_new_group_is_created_while_a_node_of_fc3f489_has_data(group):
     group.network.ask = ask_all
     empty = [group.run(id) for id in ("b", "c")]
 
-    await eventually(lambda: all("a release that is too old" in node.not_ready_reason for node in empty))
-    assert not any(node.admitted for node in empty)
+    await eventually(lambda: all("a release that is too old" in node.condition.admission_problem for node in empty))
+    assert not any(node.condition.admitted for node in empty)
 
 
 # Adding and removing members
@@ -153,7 +152,7 @@ async def test_a_new_node_joins_as_a_learner_and_is_promoted_when_it_has_caught_
     await asyncio.gather(*(leader.propose(b"%d" % number) for number in range(300)))
     follower = await group.follower()
     newcomer = group.run("d", joins=True)
-    await eventually(lambda: "not a member of" in newcomer.not_ready_reason)
+    await eventually(lambda: "not a member of" in newcomer.condition.admission_problem)
 
     assert await follower.membership.change(add("d"))
 
@@ -173,7 +172,7 @@ async def test_a_node_that_was_removed_does_not_join_again_by_itself(group, lead
     await group.crash("d")
     restarted = group.run("d", joins=True, joins_itself=True)
 
-    await eventually(lambda: "not a member of" in restarted.not_ready_reason)
+    await eventually(lambda: "not a member of" in restarted.condition.admission_problem)
     assert "d" not in leader.core.configuration.members
 
 
@@ -183,15 +182,15 @@ async def test_nodes_set_to_join_restart_from_their_data_but_never_create_a_grou
     await group.crash(*group.ids)
 
     nodes = [group.run(id, joins=True, joins_itself=True) for id in group.ids]
-    assert all(node.admitted for node in nodes)
+    assert all(node.condition.admitted for node in nodes)
     await nodes[0].read_index()
     assert nodes[0].machine.commands == [b"x"]
 
     await group.crash(*group.ids)
     group.wipe("a", "b")
     emptied = [group.run(id, joins=True, joins_itself=True) for id in ("a", "b")]
-    await eventually(lambda: all("no leader" in node.not_ready_reason for node in emptied))
-    assert not any(node.admitted for node in emptied)
+    await eventually(lambda: all("no leader" in node.condition.admission_problem for node in emptied))
+    assert not any(node.condition.admitted for node in emptied)
 
 
 async def test_membership_change_is_idempotent(leader):
@@ -213,7 +212,7 @@ async def test_a_leader_that_is_removed_hands_leadership_over_first(group, leade
     successor = await group.leader_after(leader)
     assert successor.core.state.term == term + 1
     assert leader.id not in successor.core.configuration.members
-    assert successor.is_member
+    assert successor.id in successor.configuration.members
     assert await successor.propose(b"x") == 1
 
 

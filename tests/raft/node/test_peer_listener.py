@@ -22,9 +22,7 @@ from mufakat_server.raft.admission.messages import EMPTY, OTHER_GROUP_ID, WAIT, 
 from mufakat_server.raft.admission.trust import does_reply_count
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
 from mufakat_server.raft.core.types import NO_NODE, Role, SnapshotMeta
-from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.messaging.peer_messages import SnapshotChunk
-from mufakat_server.raft.messaging.queries import Queries
 from mufakat_server.raft.transport import routes, timeouts
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request, encode_chunk
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, GROUP_IDS_HEADER, KNOWN_HEADER
@@ -129,8 +127,6 @@ async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data(client
 @pytest.mark.parametrize(("role", "answer"), [(Role.LEADER, b"what?"), (Role.FOLLOWER, b"")])
 async def test_only_the_leader_answers_a_service_query(node, client, role, answer):
     node.core.state.role = role
-    node.peers = Queries(node, None, None, None)
-    node.service = ServiceHooks(count_waiting=lambda: 0, answer=lambda question: question + b"?")
     response = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("b", "b1"))
     stranger = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("d", "d1"))
 
@@ -140,7 +136,7 @@ async def test_only_the_leader_answers_a_service_query(node, client, role, answe
 
 async def test_node_that_is_not_admitted_rejects_vote_requests(node, client):
     node.follow(NO_NODE)
-    node.admitted = False
+    node.condition.admitted = False
     assert (await vote(client, headers_of("b", "b1"))).status == 503
 
 

@@ -28,7 +28,7 @@ ACQUIRE, RELEASE = encode_command(Acquire("k", "a")), encode_command(Release("k"
 )
 def test_log_line_names_the_commands_of_a_slow_entry(kind, data, named):
     with capture_logs() as logged:
-        log_slow_entry("lock", Entry(7, 1, 1, kind, data), 0.1234, is_loading=False)
+        log_slow_entry("lock", Entry(7, 1, 1, kind, data), 0.1234)
 
     (line,) = logged
     assert (line["event"], line["index"], line["command"], line["ms"]) == (
@@ -54,13 +54,3 @@ def test_each_entry_is_timed():
 
     assert observed == pytest.approx([0.25, SLOW_SECONDS])
     assert slow[0] == (1, 0.25)
-
-
-def test_slow_entries_are_not_logged_during_a_replay():
-    entry = Entry(1, 1, 1, EntryKind.COMMAND, ACQUIRE)
-
-    with capture_logs() as logged:
-        log_slow_entry("lock", entry, 0.1, is_loading=True)
-        log_slow_entry("lock", entry, 0.1, is_loading=False)
-
-    assert [line["index"] for line in logged] == [1]

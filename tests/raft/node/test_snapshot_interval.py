@@ -4,9 +4,9 @@ import pytest
 
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.raft.core.log import RaftLog
+from mufakat_server.raft.host_settings import node_config
 from mufakat_server.raft.snapshots import snapshotter
 from mufakat_server.raft.snapshots.interval import interval_after
-from mufakat_server.services.app import _node_config
 from tests.raft.node.group import Group, eventually
 
 MIB, GIB = 1 << 20, 1 << 30
@@ -14,7 +14,7 @@ MIB, GIB = 1 << 20, 1 << 30
 
 def interval(snapshot_bytes, **variables):
     settings = load_settings({f"MUFAKAT_SNAPSHOT_{name}": text for name, text in variables.items()})
-    return interval_after(snapshot_bytes, _node_config(settings, "queue"))
+    return interval_after(snapshot_bytes, node_config(settings, "queue"))
 
 
 def test_index_of_a_backlog_on_disk_keeps_the_default_interval():

@@ -6,6 +6,7 @@ import pytest
 
 from mufakat_server.raft.core.messages import AppendEntriesReply
 from mufakat_server.raft.core.types import Role
+from mufakat_server.raft.messaging.peer_messages import ADD, MemberChange
 from tests.helpers import eventually
 
 
@@ -34,7 +35,8 @@ async def test_entry_that_is_appended_before_the_next_turn_does_not_count_the_st
     before_ms = leader.core.log.last_time_ms
 
     group.ahead_ms[leader.id] += 60_000
-    leader.propose_configuration(leader.core.configuration)
+    # The change is appended before this call first waits.
+    await leader.membership.change_here(MemberChange(ADD, "d", "d:1"))
     await leader.propose(b"y")
 
     assert leader.core.log.last_time_ms - before_ms < 10_000

@@ -7,7 +7,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.messaging.reach import Reach
 from mufakat_server.raft.reporting.state_log import ELECTIONS_MAX, FULL_PAUSE_MS, LEADER_PAUSE_MS, StateLog
+from mufakat_server.raft.runtime.condition import Condition
 
 NOT_LED = "the group has no leader, for longer than an election should take"
 FULL = "the disk is full: this node refuses writes"
@@ -19,18 +21,13 @@ class LoggedNode:
 
     def __init__(self, lines: list[Any]) -> None:
         self.state = SimpleNamespace(leader="", term=0, leader_changes=0)
-        configuration = SimpleNamespace(voters=("a", "b", "c"), members=("a", "b", "c"))
-        core = SimpleNamespace(state=self.state, config=CoreConfig(id="a"), configuration=configuration)
-        self.node = SimpleNamespace(
-            id="a",
-            core=core,
-            group="test",
-            now_ms=lambda: 0,
-            is_disk_full=False,
-            is_member=True,
-            connected_peers=lambda: ("b",),
+        self.configuration = SimpleNamespace(voters=("a", "b", "c"), members=("a", "b", "c"))
+        core = SimpleNamespace(
+            id="a", now_ms=0, state=self.state, config=CoreConfig(id="a"), configuration=self.configuration
         )
-        self._state_log = StateLog(self.node)  # type: ignore[arg-type]
+        self.condition = Condition()
+        transport = SimpleNamespace(is_connected=lambda peer: peer == "b")
+        self._state_log = StateLog("test", core, self.condition, Reach(core, transport))
         self._lines = lines
 
     def lead(self, leader: str, term: int) -> None:
@@ -79,7 +76,7 @@ def test_frequent_leader_changes_are_rate_limited_and_the_last_is_logged(told):
 
 
 def test_removed_node_does_not_log_a_missing_leader(told):
-    told.node.is_member = False
+    told.configuration.members = ("b", "c")
 
     assert told.lines_after(0) + told.lines_after(100_000) == []
 
@@ -90,9 +87,9 @@ def test_logging_of_a_repeatedly_full_disk_is_rate_limited(told):
     told.lines_after(0)
     events = []
     for now_ms in range(0, FULL_PAUSE_MS, 100):
-        told.node.is_disk_full = not told.node.is_disk_full
+        told.condition.is_disk_full = not told.condition.is_disk_full
         events += [line["event"] for line in told.lines_after(now_ms)]
 
     assert events == [FULL, ROOM]
-    told.node.is_disk_full = True
+    told.condition.is_disk_full = True
     assert [line["event"] for line in told.lines_after(FULL_PAUSE_MS)] == [FULL]

@@ -16,7 +16,6 @@ from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.messaging.peer_messages import Forward
-from mufakat_server.raft.messaging.queries import Queries
 from mufakat_server.raft.transport import client as client_module
 from mufakat_server.raft.transport.client import BACKLOG_BYTES_MAX, HEARTBEATS_MAX, PeerLink
 from mufakat_server.raft.transport.codec import decode_frame
@@ -284,7 +283,6 @@ async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read(wire):
 
 async def test_peer_that_has_moved_is_reached_at_its_new_address(node):
     """The host name resolves to a new address, as for a restarted pod. The old address must not be cached."""
-    node.peers = Queries(node, None, None, None)
     with socket.socket() as left:
         left.bind(("127.0.0.1", 0))
         patch_dns(left.getsockname()[1])

@@ -146,7 +146,9 @@ async def test_learner_is_not_promoted_before_it_reports_a_sufficient_version(gr
     leader.versions.reported = lambda member: None if member == "d" and not knows else said(member)
     await leader.membership.change(MemberChange(ADD, "d", "d:1"))
     learner = group.run("d", joins=True)
-    await eventually(lambda: learner.admitted and learner.applier.applied_index >= leader.applier.applied_index)
+    await eventually(
+        lambda: learner.condition.admitted and learner.applier.applied_index >= leader.applier.applied_index
+    )
     await asyncio.sleep(0.3)
     held_back = "d" in leader.core.configuration.learners
     reason = learner.status().not_ready_reason

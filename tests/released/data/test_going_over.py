@@ -139,7 +139,7 @@ def test_node_that_joins_before_the_upgrade_uses_log_version_0(world: World) -> 
         assert asked(world, "/admin/members", {"add": member})["ok"]
 
     def has_joined() -> bool:
-        return new.context is not None and all(replica.admitted for replica in new.context.nodes.values())
+        return new.context is not None and all(replica.condition.admitted for replica in new.context.nodes.values())
 
     new.start()
     world.until(has_joined, 20, "it joins")

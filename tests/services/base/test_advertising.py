@@ -11,8 +11,8 @@ import pytest
 from mufakat_server.common import hosts
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.variable_names import COMPOSE_NAMES, SINGLE_HOST_VARIABLE
+from mufakat_server.raft.admission.shared_cluster_id import share_cluster_id
 from mufakat_server.services.base.api.advertising import internal_site, redis_address_for, site_for
-from mufakat_server.services.base.node.shared_cluster_id import share_cluster_id
 from mufakat_server.services.protocols.http.client_addresses import AUTHORITY_HEADER, authority_of
 from tests.released.checkout import check_out
 from tests.services.protocols.http.stream.toys import toy_node

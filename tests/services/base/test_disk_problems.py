@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from mufakat_server.common.system.disk_space import watch_disk
-from mufakat_server.services.app import TASKS
+from mufakat_server.services.app import HOST
 from mufakat_server.services.base.node import data_watch
 from tests.helpers import eventually, serving
 from tests.services.node_in_process import node_app, ready, ready_node
@@ -28,7 +28,7 @@ async def test_a_node_exits_when_its_directory_is_removed(tmp_path, gone):
         await ready(client)
         os.rename(tmp_path / gone, tmp_path / "elsewhere")
 
-        failed = app[TASKS].failed
+        failed = app[HOST].tasks.failed
         await eventually(failed.done)
 
     error = failed.result()

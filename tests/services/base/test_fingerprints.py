@@ -29,7 +29,7 @@ async def test_another_node_accepts_the_same_request_a_minute_later(operation):
         async with cluster.clients["node1"].post(operation.at.path, json=operation.example, headers=headers) as first:
             assert first.status in (200, 409), await first.text()
         later, wall_us = cluster.hosts["node2"], cluster.hosts["node2"].environment.wall_us
-        later.wall_clock.own_us = lambda: wall_us() + MINUTE_MS * 1_000
+        later.host_state.wall_clock.own_us = lambda: wall_us() + MINUTE_MS * 1_000
         cluster.log.time_ms += MINUTE_MS
 
         await cluster.post(operation.at.path, operation.example, node="node2", status=first.status, headers=headers)

@@ -10,8 +10,8 @@ from mufakat_server.services.base.node.space.memory import MemoryGauge
 from mufakat_server.services.base.replicated import idempotency
 from mufakat_server.services.base.replicated.room import AMPLE, SetRoom
 from mufakat_server.services.base.replicated.versions import KNOWN
+from mufakat_server.services.cache.local.write_batcher import _Batch
 from mufakat_server.services.cache.replicated.commands import Delete, Incr, Put, PutMany, SetEviction
-from mufakat_server.services.cache.writing import _Batch
 from tests.services.log import Log
 
 MIB = 1 << 20

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from mufakat_server.services.base.node.slow_commands import SlowCommands
 from mufakat_server.services.cache import diagnostics
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.services.cache.tools import NODES
 from tests.services.cluster import serving_cluster
 from tests.services.protocols.redis.tools import redis_cluster
@@ -49,7 +49,7 @@ async def test_bounded_requests_together_find_the_same_keys_as_sorting(redis, mo
 @pytest.mark.long
 async def test_slow_log_has_the_commands_of_one_node_as_text(redis):
     client = await redis.connect()
-    redis.cluster.hosts["node1"].parts[SlowCommands].set_threshold(0)
+    local_redis(redis.cluster.hosts["node1"]).slow_log.set_threshold(0)
     await client("CLIENT", "SETNAME", "shop")
     await client("SET", "größe", b"\xff")
 

@@ -14,7 +14,6 @@ from mufakat_server.raft.errors import OutcomeUnknown, Reserved
 from mufakat_server.services.base.replicated.versions import LARGE_REQUESTS_SINCE, RaiseVersion
 from mufakat_server.services.cache import writing
 from mufakat_server.services.cache.replicated.commands import Put
-from mufakat_server.services.cache.request_limits import LimitsByVersion
 from mufakat_server.services.protocols.http.stream import intake
 from tests.helpers import eventually
 from tests.services.cluster import serving_cluster
@@ -41,7 +40,7 @@ async def single():
 def configure(cluster, **settings):
     context = cluster.hosts["node1"]
     context.settings = replace(context.settings, **settings)
-    context.parts.pop(LimitsByVersion, None)
+    context.services.cache_limits = None
 
 
 async def stream_of(cluster, **options):

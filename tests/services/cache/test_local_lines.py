@@ -14,6 +14,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import operations as routes
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.lines import LocalLine, LocalLines, make_local_lines
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated.commands import Fill, Put
 from tests.services.cluster import Replica, SharedLog
 
@@ -108,7 +109,7 @@ def holder(**settings) -> tuple[SharedLog, Coherence]:
     node = Replica("node1", log)
     context = NodeContext(Settings(**settings), Metrics(), "boot", {"cache": node})
     routes.attach(context, node)
-    return log, context.parts[Coherence]
+    return log, local_cache(context).coherence
 
 
 @pytest.mark.long

@@ -17,6 +17,7 @@ from mufakat_server.raft.errors import NoLeader, NoQuorum, Stopping, StorageFail
 from mufakat_server.services.cache import watching
 from mufakat_server.services.cache.local import change_feed
 from mufakat_server.services.cache.local.change_feed import LAST_NUMBER, Changes, Gap
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated.commands import Fill
 from mufakat_server.services.protocols.http import events
 from tests.helpers import WITHIN_SECONDS, eventually
@@ -86,7 +87,7 @@ def unread(cluster: Cluster, path: str) -> Iterator[None]:
 
 
 def hub(cluster: Cluster, node: str = "node1") -> Changes:
-    return cluster.hosts[node].parts[Changes]
+    return local_cache(cluster.hosts[node]).changes
 
 
 async def test_watcher_receives_only_the_changes_of_its_key(cluster):

@@ -10,9 +10,9 @@ import pytest
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.raft.requests import flow_control
 from mufakat_server.raft.requests.flow_control import QUOTA
-from mufakat_server.services.cache import writing
-from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.writing import BATCH_BYTES_MAX, WriteBatcher
+from mufakat_server.services.cache.local import write_batcher as batching
+from mufakat_server.services.cache.local.parts import local_cache
+from mufakat_server.services.cache.local.write_batcher import BATCH_BYTES_MAX
 from tests.services.cache.tools import NODES
 from tests.services.over_stream import OverStream
 from tests.tiers import seeds
@@ -25,7 +25,7 @@ def over():
 
 @pytest.fixture
 def write_batcher(cluster):
-    return cluster.hosts["node1"].parts[WriteBatcher]
+    return local_cache(cluster.hosts["node1"]).write_batcher
 
 
 def item(key: str, value: bytes = b"1", ttl_ms: int | None = None) -> tuple[str, bytes, int | None, None]:
@@ -115,15 +115,15 @@ async def test_requests_on_one_stream_are_applied_in_order(cluster, seed, under_
 async def test_writes_at_a_sharer_collect_behind_an_unanswered_batch(
     cluster, write_batcher, monkeypatch, is_sharing, entries
 ):
-    answered, propose = asyncio.Event(), writing.propose
+    answered, propose = asyncio.Event(), batching.propose
 
     async def slow_propose(*arguments, **options):
         await answered.wait()
         return await propose(*arguments, **options)
 
-    monkeypatch.setattr(writing, "propose", slow_propose)
-    monkeypatch.setattr(writing, "BATCH_WAIT_S_MAX", 60)
-    cluster.hosts["node1"].parts[Coherence].is_sharing = is_sharing
+    monkeypatch.setattr(batching, "propose", slow_propose)
+    monkeypatch.setattr(batching, "BATCH_WAIT_S_MAX", 60)
+    local_cache(cluster.hosts["node1"]).coherence.is_sharing = is_sharing
     written = []
     for key in "abc":
         written.append(write_batcher.write(item(key)))

@@ -6,6 +6,7 @@ from typing import Any
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.local.filling import FillCoordinator
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated.commands import BeginLarge, ConditionalWrite, SetEviction, StagePart
 from mufakat_server.services.cache.replicated.directory import STATES
 from mufakat_server.services.cache.replicated.line import Line, Transition
@@ -41,7 +42,7 @@ class Log(MachineLog):
 
 
 def coordinator(cluster: Cluster, node: str = "node1") -> FillCoordinator:
-    return cluster.hosts[node].parts[FillCoordinator]
+    return local_cache(cluster.hosts[node]).fills
 
 
 def lines_of(machine: CacheMachine) -> list[Line]:

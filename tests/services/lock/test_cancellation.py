@@ -10,7 +10,7 @@ import pytest
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
-from mufakat_server.raft.hooks import UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import UNAVAILABLE_TOPIC
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.replicated import cancellations
 from mufakat_server.services.base.replicated.cancellations import Cancellations

@@ -11,7 +11,7 @@ from typing import Any
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
-from mufakat_server.raft.hooks import CLOSED_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine

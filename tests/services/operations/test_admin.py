@@ -143,10 +143,10 @@ async def test_readyz_returns_503_with_a_reason_for_each_unready_group():
 async def test_status_reports_the_node_and_each_group():
     nodes = (make_node("lock", membership="learner", lag=12), make_node("queue", disk_full=True))
     app = make_app(*nodes, data_dir="some/where")
-    app[CONTEXT].cluster = ClusterId("c-1")
+    app[CONTEXT].host_state.cluster = ClusterId("c-1")
     async with serving(app) as client:
         before = await (await client.get("/status")).json()
-        app[CONTEXT].disk_space = DiskSpace(free_bytes=5, total_bytes=9)
+        app[CONTEXT].space.disk_space = DiskSpace(free_bytes=5, total_bytes=9)
         answer = await (await client.get("/status")).json()
 
     of_the_node = {
@@ -295,7 +295,7 @@ async def test_a_scrape_reads_the_current_state_of_every_group():
         await client.get("/metrics")
         context.nodes["lock"] = make_node("lock", term=9, membership="none")
         context.damaged["lock"] = DamagedGroup("lock", Path("/data/lock"), "damaged", "repair it")
-        context.disk_space = DiskSpace(free_bytes=5, total_bytes=9)
+        context.space.disk_space = DiskSpace(free_bytes=5, total_bytes=9)
 
         values = values_of(await (await client.get("/metrics")).text())
 

@@ -16,6 +16,7 @@ from mufakat_server.raft.errors import NoLeader, Stopping
 from mufakat_server.raft.group.membership import Membership
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.backup import backup_chunks, verify_backup
+from mufakat_server.services.base.node import operator_state
 from mufakat_server.services.base.node.last_backup import FILE_NAME
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.operations import backups, maintenance
@@ -65,7 +66,7 @@ async def test_the_hash_changes_on_a_write_but_not_on_a_restart(tmp_path):
 
 async def test_concurrent_copies_of_the_state_are_limited(tmp_path, monkeypatch):
     """Each copy uses memory while it is being read."""
-    monkeypatch.setattr(maintenance, "COPIES_MAX", 1)
+    monkeypatch.setattr(operator_state, "COPIES_MAX", 1)
     begun, blocked = asyncio.Event(), asyncio.Event()
 
     async def slow_hash(chunks) -> str:

@@ -12,6 +12,7 @@ from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.protocols.http.routes import FAST_PATH
+from mufakat_server.services.queue.local.parts import local_queues
 from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.service import attach
 from mufakat_server.services.server.web_app import application
@@ -67,7 +68,7 @@ class Queues:
         self.node = node
         self.host = host
         #: Holds the waiting consumers.
-        self.wait_lists: WaitLists = host.parts[WaitLists]
+        self.wait_lists: WaitLists = local_queues(host).wait_lists
 
     def upgrade(self) -> "Queues":
         """Raises the log version to the newest version."""

@@ -5,7 +5,7 @@ import pytest
 from mufakat_server.common.settings.tokens import parse_tokens
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.local import sending
+from mufakat_server.services.queue.local import largest_queues
 from mufakat_server.services.queue.replicated.commands import AckThen, Configure, Dequeue, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.schedules.commands import Fire, Schedule
 from tests.services.log import Log
@@ -159,9 +159,9 @@ async def test_unset_max_bytes_is_reported_as_the_disk_limit(served):
 
 async def test_error_names_the_largest_queue_only_to_tokens_that_may_see_it(monkeypatch):
     searches = []
-    search = sending.largest_queue
-    monkeypatch.setattr(sending, "largest_queue", lambda *given: searches.append(1) or search(*given))
-    monkeypatch.setattr(sending, "LARGEST_VALID_MS", 1 << 40)
+    search = largest_queues.largest_queue
+    monkeypatch.setattr(largest_queues, "largest_queue", lambda *given: searches.append(1) or search(*given))
+    monkeypatch.setattr(largest_queues, "LARGEST_VALID_MS", 1 << 40)
     tokens = parse_tokens(f"client:{'a' * 32},client name=team prefix=team- token={'t' * 32}")
     async with queues(auth_tokens=tokens) as served:
         served.upgrade().node.log.apply(SetLimits((("disk_bytes_max", 3_000),)))

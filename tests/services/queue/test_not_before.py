@@ -21,7 +21,7 @@ def served(not_upgraded):
 
 def pass_to(served: Queues, after_s: float) -> None:
     """Sets the node's wall clock to `after_s` seconds after `NOW_S`."""
-    served.host.wall_clock.own_us = lambda: round((NOW_S + after_s) * 1_000_000)
+    served.host.host_state.wall_clock.own_us = lambda: round((NOW_S + after_s) * 1_000_000)
 
 
 @pytest.mark.parametrize(

@@ -115,7 +115,7 @@ async def hang(_):
 def test_a_follower_that_needs_snapshot_after_snapshot_fills_no_disk(group, stays):
     backlog, leader = group.backlog, group.backlog.replica(group.leader)
     # The leader neither keeps its log for the follower nor throttles the writer.
-    leader.config = replace(leader.config, core=replace(leader.config.core, catch_up_bytes_max=100_000))
+    object.__setattr__(leader.config, "core", replace(leader.config.core, catch_up_bytes_max=100_000))
     leader.core.config = replace(leader.core.config, catch_up_slowing_ms=0)
     backlog.fill(60, at=group.leader)
 

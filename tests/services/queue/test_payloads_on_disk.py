@@ -15,6 +15,7 @@ from mufakat_server.raft.storage.backup import backup_payloads, verify_backup
 from mufakat_server.services.queue.local import loading
 from mufakat_server.services.queue.local.consuming import POPS_AHEAD
 from mufakat_server.services.queue.local.loading import PayloadLoader
+from mufakat_server.services.queue.local.parts import local_queues
 from tests.services.queue.backlog import FILE_BYTES, backlog_of, text
 
 pytestmark = pytest.mark.long
@@ -174,7 +175,7 @@ def test_writers_continue_while_a_follower_copies_more_than_the_leader_would_wai
     world, name = backlog.world, backlog.follower()
     leader = world.leader("queue").name
     node = backlog.replica(leader)
-    node.config = replace(node.config, core=replace(node.config.core, catch_up_bytes_max=200_000))
+    object.__setattr__(node.config, "core", replace(node.config.core, catch_up_bytes_max=200_000))
     world.nodes[name].kill()
     world.sleep(3)
     backlog.fill(1000, at=leader)
@@ -315,7 +316,7 @@ def test_the_checks_of_pops_from_many_queues_do_not_evict_each_other():
 
 def test_payloads_that_were_read_ahead_stay_only_while_their_messages_exist():
     with backlog_of(200, nodes=1) as backlog:
-        loader = backlog.world.nodes["n1"].context.parts[PayloadLoader]
+        loader = local_queues(backlog.world.nodes["n1"].context).loader
         backlog.ask("/queue/deq", {"queue": "q", "visibility": 600})
         backlog.world.sleep(loading.FORGET_MS / 1000 + 1)
         assert loader._cache

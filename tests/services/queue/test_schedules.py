@@ -27,7 +27,7 @@ HOURLY = {"name": "hourly", "queue": "jobs", "payload": 1, "cron": "0 * * * *"}
 
 @pytest.fixture
 def served(served):
-    served.host.wall_clock.own_us = lambda: NOW_MS * 1000
+    served.host.host_state.wall_clock.own_us = lambda: NOW_MS * 1000
     return served
 
 
@@ -228,7 +228,7 @@ async def test_interval_continues_after_a_backward_clock_jump(served):
 @pytest.mark.long
 async def test_interval_created_with_a_wrong_clock_recovers(served):
     """The schedule is created while the clock is a year ahead. Then the clock is corrected."""
-    served.host.wall_clock.own_us = lambda: (NOW_MS + 365 * DAY) * 1000
+    served.host.host_state.wall_clock.own_us = lambda: (NOW_MS + 365 * DAY) * 1000
     await served.ok("schedule", TICK)
 
     assert reviewed(served, 0) == 1
@@ -289,6 +289,6 @@ async def test_page_ends_at_the_limit_or_at_the_byte_limit(served, monkeypatch, 
 async def test_later_retry_of_a_schedule_request_is_replayed(served):
     key = {"headers": {"Idempotency-Key": "k"}}
     first = await served.ok("schedule", WEEKLY, **key)
-    served.host.wall_clock.own_us = lambda: (NOW_MS + 5 * MINUTE) * 1000
+    served.host.host_state.wall_clock.own_us = lambda: (NOW_MS + 5 * MINUTE) * 1000
 
     assert await served.ok("schedule", WEEKLY, **key) == {**first, "replayed": True}

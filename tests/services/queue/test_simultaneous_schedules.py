@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.replica import store_of
 from mufakat_server.services.queue.schedules import runner as firing
 from mufakat_server.services.queue.schedules.commands import Fire, Schedule
 from mufakat_server.services.queue.schedules.due_times import SharedTimes

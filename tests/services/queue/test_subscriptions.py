@@ -7,7 +7,8 @@ import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.local import subscribing
+from mufakat_server.services.queue.local import requeuing
+from mufakat_server.services.queue.local.parts import local_queues
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import GiveBack
 from mufakat_server.services.server.web_app import STREAMS
@@ -19,7 +20,7 @@ from tests.services.queue.server import Queues, queues
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     """Shortens the time that a disconnected consumer has to reconnect."""
-    monkeypatch.setattr(subscribing, "GRACE_SECONDS", 0.1)
+    monkeypatch.setattr(requeuing, "GRACE_SECONDS", 0.1)
 
 
 @pytest.fixture
@@ -109,7 +110,7 @@ async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(ser
     await consumer.close()
     for delivery in consumer.deliveries:
         await next_one.ask("queue.extend", delivery | {"visibility": 7200, "consumed": True})
-    handed_back = served.host.parts[subscribing.AbandonedDeliveries]
+    handed_back = local_queues(served.host).abandoned
     await eventually(lambda: not len(handed_back))
     assert counts(served)["in_flight"] == 2
 
@@ -121,11 +122,11 @@ async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(ser
 @pytest.mark.long
 async def test_each_extend_prolongs_the_time_to_reconnect(served, monkeypatch):
     """A client that needs long to extend thousands of deliveries must keep them all."""
-    monkeypatch.setattr(subscribing, "GRACE_SECONDS", 0.3)
+    monkeypatch.setattr(requeuing, "GRACE_SECONDS", 0.3)
     consumer = await consumer_with(served, 1, 2, 3)
     await consumer.close()
 
-    left = served.host.parts[subscribing.AbandonedDeliveries]
+    left = local_queues(served.host).abandoned
     for count, delivery in ((2, consumer.deliveries[0]), (1, consumer.deliveries[1])):
         await served.ok("extend", delivery | {"visibility": 60})
         await eventually(lambda count=count: len(left) == count)
@@ -164,7 +165,7 @@ async def test_cancelled_subscription_keeps_its_deliveries(served):
 
 async def test_unacknowledged_messages_per_client_are_limited(served, monkeypatch):
     """When a client is at the limit, another consumer gets the next message."""
-    monkeypatch.setattr(subscribing, "UNACKED_MAX", 5)
+    monkeypatch.setattr(requeuing, "UNACKED_MAX", 5)
     await put(served, *range(8))
     consumer = await Consumer.connect(served, credit=100)
     await eventually(lambda: len(consumer.messages) == 5)
@@ -176,8 +177,8 @@ async def test_unacknowledged_messages_per_client_are_limited(served, monkeypatc
 
 
 async def test_ack_through_another_connection_frees_capacity(served, monkeypatch):
-    monkeypatch.setattr(subscribing, "UNACKED_MAX", 1)
-    monkeypatch.setattr(subscribing, "RECHECK_S", 0.05)
+    monkeypatch.setattr(requeuing, "UNACKED_MAX", 1)
+    monkeypatch.setattr(requeuing, "RECHECK_S", 0.05)
     await put(served, 1, 2)
     consumer = await Consumer.connect(served, credit=100)
     await eventually(lambda: consumer.payloads == [1])
@@ -221,7 +222,7 @@ async def test_stopping_node_does_not_requeue_deliveries(served):
     await served.client.server.app[STREAMS].leave()
 
     assert consumer.answers[1][1]["reason"] == "stopping"
-    await asyncio.sleep(2 * subscribing.GRACE_SECONDS)
+    await asyncio.sleep(2 * requeuing.GRACE_SECONDS)
     assert len(served.node.applied) == before
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.lock.local.absent_nodes import LOOK_S
+from mufakat_server.services.lock.local.parts import local_locks
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.simulation.node import Node
@@ -88,8 +89,8 @@ class LockInvariants:
                 self._looked[node.name] = state
                 self._check_parts(node, machine)
                 self._check_cycles(node, machine)
-            if LockWaits in here.parts:
-                self._check_told(node, here.parts[LockWaits])
+            if here.services.lock is not None:
+                self._check_told(node, local_locks(here).waits)
         self._look_at_the_dead()
 
     def _check_cycles(self, node: Node, machine: LockMachine) -> None:
@@ -128,7 +129,7 @@ class LockInvariants:
         replica = leader.context.nodes["lock"]
         leading = (leader.name, leader.context.boot, replica.core.state.term)
         self._check_time(leader, replica, is_same=leading == self._leading)
-        if leading != self._leading or leader.is_frozen or replica.is_disk_full:
+        if leading != self._leading or leader.is_frozen or replica.condition.is_disk_full:
             self._leading = leading
             self._gone.clear()
         few = int(run.plan.settings["MUFAKAT_PROPOSALS_MAX"]) < PROPOSALS_FEW

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.messaging.limits import COMMAND_BYTES_MAX
 from mufakat_server.raft.node.node import RaftNode
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
 
@@ -36,8 +36,8 @@ class NodeInvariants:
         node = self._world.nodes.get(process.name)
         if node is None or node.process is not process or node.context is None:
             return
-        if Coherence in node.context.parts:
-            self._run.sharing.checker.after_round(node.context.parts[Coherence])
+        if node.context.services.cache is not None:
+            self._run.sharing.checker.after_round(local_cache(node.context).coherence)
         for group, replica in node.context.nodes.items():
             if replica.turn_work_max != self._run.plan.turn_work_max:
                 # The node has just been created and does not use the plan's budget yet.

@@ -15,7 +15,6 @@ from unittest.mock import patch
 
 from mufakat_server.raft.health import monitor
 from mufakat_server.raft.health.sickness import Sickness
-from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
 from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, Host, Link
 from mufakat_server.services.simulation.node import Node
@@ -37,8 +36,8 @@ DESCRIPTORS_FEW = 20
 
 def waits_at(node: Node) -> int:
     """Returns the number of requests that wait for locks at the node."""
-    waits = node.context.parts.get(LockWaits) if node.context is not None else None
-    return len(waits._waits) if waits is not None else 0
+    locks = node.context.services.lock if node.context is not None else None
+    return len(locks.waits._waits) if locks is not None else 0
 
 
 def frames_lost(run: Run) -> AbstractContextManager[object]:

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from mufakat_server.raft.hooks import OPENING_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.events import OPENING_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.simulation.world import World

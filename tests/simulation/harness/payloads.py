@@ -360,7 +360,7 @@ class PayloadChecks:
             is_later = replica.machine.has_state and replica.applied_index() >= index
             if is_later and (needed := keys & dict(_references(replica)).keys()):
                 self._run.fail(f"a node gives up payloads that {replica.id} still has: {sorted(needed)}")
-        self._given_up |= {(payload_keeper._node.id, key) for key in keys}
+        self._given_up |= {(payload_keeper._core.id, key) for key in keys}
         self._world.count("payloads: given up")
         return give_up(payload_keeper, index, manifest)
 

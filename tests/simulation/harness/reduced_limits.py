@@ -25,8 +25,8 @@ THIN_BUFFER_BYTES = 500
 IMPORTED_LIMITS = ("LARGE_PAYLOAD_BYTES", "FETCH_BYTES_MAX", "SEGMENT_IDS")
 
 
-def _may_take_snapshot(node: Any) -> bool:
-    return node.group != "cache" or (node.machine.has_state and bool(node.machine.inner.store.unsettled))
+def _may_take_snapshot(group: str, machine: Any) -> bool:
+    return group != "cache" or (machine.has_state and bool(machine.inner.store.unsettled))
 
 
 def _payload_bounds(plan: Plan) -> Iterator[tuple[Any, str, float]]:
@@ -67,7 +67,13 @@ def planned_bounds(plan: Plan) -> Iterator[None]:
         bounds += _payload_bounds(plan)
     if plan.aims_snapshots:
         maybe_take = Snapshotter.maybe_take
-        bounds.append((Snapshotter, "maybe_take", lambda self: _may_take_snapshot(self._node) and maybe_take(self)))
+        bounds.append(
+            (
+                Snapshotter,
+                "maybe_take",
+                lambda self: _may_take_snapshot(self._config.group, self._machine) and maybe_take(self),
+            )
+        )
     if "thin_lines" in plan.faults:
         bounds += [
             (sockets, "SEND_BUFFER_BYTES", 2 * THIN_BUFFER_BYTES),

@@ -29,8 +29,8 @@ from mufakat_server.common.net.keepalive import PROBES_MAX
 from mufakat_server.raft.core.progress import ProgressState
 from mufakat_server.raft.storage import DiskFull, StorageError
 from mufakat_server.raft.transport.stream import SILENCE_MS
-from mufakat_server.services.lock.local.waiting import LockWaits
-from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
+from mufakat_server.services.lock.local.parts import local_locks
+from mufakat_server.services.protocols.redis.parts import local_redis
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, WorldFailed, captured_logs, virtual_keepalive
@@ -422,12 +422,12 @@ class Run:
                 shown.append(
                     f"{node.name} {group} {replica.core.state.role.name.lower()} term {replica.core.state.term} "
                     f"applied {replica.applier.applied_index} of {replica.core.log.last_index} "
-                    f"{replica.not_ready_reason}"
+                    f"{replica.condition.admission_problem}"
                 )
         return "; ".join(shown)
 
     def _none_avoided(self) -> bool:
-        return not any(node.context.verdict.avoided for node in self.world.nodes.values() if node.context)
+        return not any(node.context.host_state.verdict.avoided for node in self.world.nodes.values() if node.context)
 
     def _all_equal(self) -> bool:
         for group in self.plan.groups:
@@ -450,13 +450,13 @@ class Run:
                     return False
             if here and not all(replica.machine.has_state for replica in here.nodes.values()):
                 return False
-            if here and Forwarder in here.parts:
-                forwarder, cache = here.parts[Forwarder], here.nodes["cache"]
+            if here and here.services.redis is not None:
+                forwarder, cache = local_redis(here).runners.forwarder, here.nodes["cache"]
                 store = cache.machine.inner.store
                 if forwarder._queued or forwarder._unanswered() or store.large or cache.proposals.gate:
                     return False
-            if here and LockWaits in here.parts:
-                waits = here.parts[LockWaits]
+            if here and here.services.lock is not None:
+                waits = local_locks(here).waits
                 if waits.cancelling or waits._waits:
                     return False
         return True

@@ -55,7 +55,7 @@ class SharingDriver:
                 stack.enter_context(patch.object(owner, name, _observed(getattr(owner, name), observe)))
             yield
 
-    def _on_attached(self, _: None, __: Sharing, context: NodeContext, node: Any) -> None:
+    def _on_attached(self, _: None, __: Sharing, context: NodeContext, node: Any, ___: Any) -> None:
         def on_pulse() -> None:
             if self._run.phase == "faults" and self._random.random() < self._run.plan.sharing_commands:
                 context.background.start("an arbitrary command", self._propose_any(node))

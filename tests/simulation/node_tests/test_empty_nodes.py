@@ -52,12 +52,12 @@ def test_two_lost_disks_while_the_survivor_is_unreachable(bootstrap, founds):
         wipe(world, "n1", "n2")
         world.sleep(30)
 
-        assert [replica(world, name).admitted for name in ("n1", "n2")] == [founds, founds]
+        assert [replica(world, name).condition.admitted for name in ("n1", "n2")] == [founds, founds]
         if not founds:
-            assert "n3" in replica(world, "n1").not_ready_reason
+            assert "n3" in replica(world, "n1").condition.admission_problem
             world.mend()
             world.sleep(30)
-            assert "no leader that could admit it" in replica(world, "n1").not_ready_reason
+            assert "no leader that could admit it" in replica(world, "n1").condition.admission_problem
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_all_disks_are_empty(variable, value, reason):
         world.sleep(5)
 
         assert world.all_serve() == (not reason)
-        assert all(reason in replica(world, name).not_ready_reason for name in world.nodes)
+        assert all(reason in replica(world, name).condition.admission_problem for name in world.nodes)
 
 
 def test_empty_node_at_the_address_of_the_survivor_does_not_speak_for_it():
@@ -93,7 +93,7 @@ def test_empty_node_at_the_address_of_the_survivor_does_not_speak_for_it():
         wipe(world, "n1", "n2")
         world.sleep(5)
 
-        assert replica(world, "n1").not_ready_reason.endswith("no reply from: n3")
+        assert replica(world, "n1").condition.admission_problem.endswith("no reply from: n3")
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -118,7 +118,7 @@ def test_wiped_member_stays_rejected_without_the_setting():
         wipe(world, "n2")
         world.sleep(10)
 
-        assert "mufakat member remove n2" in replica(world, "n2").not_ready_reason
+        assert "mufakat member remove n2" in replica(world, "n2").condition.admission_problem
 
 
 def test_replacement_waits_until_all_other_voters_respond():
@@ -130,7 +130,9 @@ def test_replacement_waits_until_all_other_voters_respond():
         wipe(world, "n2")
         world.sleep(10)
 
-        assert replica(world, "n2").not_ready_reason.endswith("replaced automatically when n5 responds again")
+        assert replica(world, "n2").condition.admission_problem.endswith(
+            "replaced automatically when n5 responds again"
+        )
         assert len(replica(world, "n1").core.configuration.voters) == 5
         world.nodes["n5"].start()
         wait_bound(world, 5)
@@ -177,7 +179,11 @@ def test_admitted_nodes_without_entries_do_not_elect_each_other(restarts, monkey
             for name in ("n1", "n2"):
                 world.nodes[name].start()
             world.sleep(0.5)
-            world.until(lambda: replica(world, "n1").admitted and replica(world, "n2").admitted, 10, "admitted")
+            world.until(
+                lambda: replica(world, "n1").condition.admitted and replica(world, "n2").condition.admitted,
+                10,
+                "admitted",
+            )
             world.sleep(0.1)
             for name in ("n3", "n4", "n5", *(("n1", "n2") if restarts else ())):
                 world.nodes[name].kill()
@@ -196,7 +202,9 @@ def test_founders_that_restart_before_the_first_election_still_create_the_group(
         wipe(world, *world.nodes)
         founders = world.nodes.values()
         world.until(lambda: all(each.is_serving for each in founders), 5, "they run")
-        world.until(lambda: all(replica(world, name).admitted for name in world.nodes), 5, "they are founders")
+        world.until(
+            lambda: all(replica(world, name).condition.admitted for name in world.nodes), 5, "they are founders"
+        )
         world.sleep(0.1)
         assert all(replica(world, name).core.log.last_index == 0 for name in world.nodes)
 
@@ -241,7 +249,7 @@ def test_added_member_with_data_prevents_a_new_group():
         wipe(world, "n1", "n2", "n3")
         world.sleep(10)
 
-        assert "no leader that could admit it" in replica(world, "n1").not_ready_reason
+        assert "no leader that could admit it" in replica(world, "n1").condition.admission_problem
 
 
 # A second group
@@ -320,8 +328,8 @@ def test_evidence_of_the_group_outlasts_the_survivors_and_a_restart(wiped, survi
             world.nodes[name].heal()
         world.sleep(8)
 
-        assert not any(replica(world, name).admitted for name in wiped)
-        reason = replica(world, "n1").not_ready_reason
+        assert not any(replica(world, name).condition.admitted for name in wiped)
+        reason = replica(world, "n1").condition.admission_problem
         assert all(f"`mufakat {command}" in reason for command in ("recover", "restore", "down --wipe"))
         wipe(world, *world.nodes)
         world.until_all_serve()

@@ -336,7 +336,7 @@ def run_with_requested_partitions(seed, group):
 
     def cut(faults, node=None):
         node = node or faults._any()
-        partition = node.context and node.is_running and node.context.partition
+        partition = node.context and node.is_running and node.context.host_state.partition
         if not partition or node.is_frozen:
             return cut_by_network(faults, node)
         process = node.process

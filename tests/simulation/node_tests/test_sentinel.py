@@ -122,7 +122,7 @@ def test_the_failure_of_another_node_switches_no_client(world, name):
 def test_a_restarted_sentinel_names_the_same_master_in_its_first_reply(world):
     world.nodes["n2"].kill()
     world.nodes["n2"].start()
-    world.until(lambda: (context := world.nodes["n2"].context) and context.serves_redis, 5, "the port is open")
+    world.until(lambda: (context := world.nodes["n2"].context) and context.redis_port.is_open, 5, "the port is open")
 
     assert masters(world, AGREED_NAME, ["n2"]) == ["n1"]
 
@@ -175,7 +175,7 @@ def pause(world, nodes, seconds):
 
 
 def lead(world, node):
-    world.leader("cache").context.nodes["cache"].transfer_leadership(node)
+    world.leader("cache").context.nodes["cache"].leadership.maybe_start(node)
     world.until(lambda: world.leader("cache") is world.nodes[node], 5, f"{node} leads")
     world.sleep(1)
 
@@ -278,8 +278,8 @@ def test_a_node_without_a_redis_port_is_never_named(world):
 def disable_beacons(world):
     """Makes each node see its peers as an older release."""
     for node in world.nodes.values():
-        versions = node.context.nodes["cache"].versions
-        versions.reported = lambda peer, reported=versions.reported: reported(peer) and BEACONS_SINCE - 1
+        transport = node.context.nodes["cache"]._transport
+        transport.known_by = lambda peer, reported=transport.known_by: reported(peer) and BEACONS_SINCE - 1
 
 
 @pytest.mark.parametrize(("fault", "seconds"), [("kill", 0.1), ("stop", 0.5), ("freeze", 1.3)])

@@ -63,7 +63,7 @@ async def master(sentinel):
 
 
 def causes(world, judge="n3"):
-    return {name: each.cause for name, each in world.nodes[judge].context.verdict.sick.items()}
+    return {name: each.cause for name, each in world.nodes[judge].context.host_state.verdict.sick.items()}
 
 
 def links(world, name):

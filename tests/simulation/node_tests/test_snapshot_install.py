@@ -169,7 +169,7 @@ def test_old_states_are_gone_without_a_garbage_collection(gap):
 def test_failed_writes_of_an_isolated_leader_do_not_keep_its_old_state(gap, protocol):
     world = gap.world
     if (leader := world.leader("cache")) is not gap.node:
-        leader.context.nodes["cache"].transfer_leadership("n3")
+        leader.context.nodes["cache"].leadership.maybe_start("n3")
     world.until(lambda: gap.node.context.nodes["cache"].leads, 10, "n3 leads")
     world.run(write(world, "n3", "led"))
 
@@ -229,7 +229,7 @@ def test_leader_without_a_state_serves_after_the_restore(gap):
 
     for group in world.groups:
         leader = world.leader(group)
-        leader.process.call_soon(leader.context.nodes[group].transfer_leadership, "n3")
+        leader.process.call_soon(leader.context.nodes[group].leadership.maybe_start, "n3")
     world.until(lambda: all(each.leads for each in gap.replicas), 10, "n3 leads")
     world.sleep(11)
     gap.end()

@@ -5,7 +5,7 @@ from tests.simulation.planted import Bug
 BUGS = (
     Bug(
         "wiped_disk_takes_part_at_once",
-        "services.app:_open_node",
+        "raft.host:Host._open_group",
         "admitted=not is_empty(recovered)",
         "admitted=True",
         group="lock",

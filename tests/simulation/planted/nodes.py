@@ -39,8 +39,8 @@ BUGS = (
     Bug(
         "restored_machine_is_not_announced",
         "raft.snapshots.snapshotter:Snapshotter._restore",
-        "node.on_restored(wanted)",
-        "node.core.applied(wanted.index)",
+        "self._on_restored(wanted)",
+        "self._core.applied(wanted.index)",
         group="lock",
         symptom="a node that installed a snapshot does not go on",
     ),
@@ -119,8 +119,8 @@ BUGS = (
     Bug(
         "full_disk_is_never_forgotten",
         "raft.node.node:RaftNode.disk_full",
-        "self.is_disk_full = full",
-        "self.is_disk_full = self.is_disk_full or full",
+        "self.condition.is_disk_full = full",
+        "self.condition.is_disk_full = self.condition.is_disk_full or full",
         group="lock",
         symptom="a node whose disk has room again refuses writes",
     ),

@@ -3,7 +3,6 @@
 import re
 from collections.abc import Sequence
 
-from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.payload_refs import Listed, Payload, ref_of
 from tests.simulation.harness.plan import PAYLOADS
 from tests.simulation.planted import Bug
@@ -12,10 +11,10 @@ _RECEIVING = "raft.snapshots.transfer:SnapshotReceiving"
 _TABLE = "services.queue.replicated.message_table:MessageTable"
 
 
-def found_by_reference(node: NodeView, wanted: Sequence[Listed]) -> list[Payload]:
+def found_by_reference(core, applier, wanted: Sequence[Listed]) -> list[Payload]:
     """Searches the unapplied entries for colliding payloads by length and checksum. Skips ambiguous references."""
-    log, found = node.core.log, {}
-    for index in range(max(log.first_index, node.applier.applied_index + 1), log.last_index + 1):
+    log, found = core.log, {}
+    for index in range(max(log.first_index, applier.applied_index + 1), log.last_index + 1):
         for data in re.findall(rb'{"n": "[^"]*", "fill": "[^"]*"}', log.entry(index).data):
             found.setdefault(ref_of(data), set()).add(data)
     return [Payload(key, ref, *found[ref]) for key, ref in wanted if len(found.get(ref, ())) == 1]
@@ -41,9 +40,10 @@ BUGS = (
     Bug(
         "payload_is_found_by_its_checksum",
         "raft.payloads.copying:PayloadCopy._save_from_log",
-        "node = self._node",
-        f"node = self._node; from {__name__} import found_by_reference; "
-        "await node.disk.run_aside(partial(self._files.add, found_by_reference(node, wanted)))",
+        "self._core.snapshot_offered(self.meta)",
+        f"from {__name__} import found_by_reference; "
+        "found = found_by_reference(self._core, self._applier, wanted); "
+        "await self._disk.run_aside(partial(self._files.add, found)); self._core.snapshot_offered(self.meta)",
         group=PAYLOADS,
         symptom="a follower stores the bytes of another message, which have the same length and checksum",
     ),

@@ -27,7 +27,7 @@ BUGS = (
     Bug(
         "delivery_to_nobody_stays_out",
         f"{_CONSUMING}:ask",
-        "        call.undo = partial(parts[UndeliveredMessages].requeue, result)\n",
+        "        call.undo = partial(local.undelivered.requeue, result)\n",
         "",
         group="queue",
         symptom="a message that reached no consumer is hidden until its visibility ends",
@@ -35,7 +35,7 @@ BUGS = (
     Bug(
         "delivery_decided_for_nobody_stays_out",
         f"{_CONSUMING}:ask",
-        "        call.on_undelivered = parts[UndeliveredMessages].requeue\n",
+        "        call.on_undelivered = local.undelivered.requeue\n",
         "",
         group="queue",
         symptom="a message that is delivered after its consumer has gone is hidden until its visibility ends",

@@ -63,7 +63,7 @@ BUGS = (
     ),
     Bug(
         "timeout_limit_does_not_reach_the_core",
-        "services.app:_node_config",
+        "raft.host_settings:node_config",
         "settings.election_timeout_limit_ms",
         "0",
         group="lock",

@@ -26,8 +26,8 @@ BUGS = (
     Bug(
         "streams_close_before_the_nodes_stop",
         "services.app:create_app",
-        "    app.on_shutdown.append(_stop_nodes)\n",
-        "    app.on_shutdown.append(_leave_streams)\n    app.on_shutdown.append(_stop_nodes)\n",
+        "    app.on_shutdown.append(_stop_replicas)\n",
+        "    app.on_shutdown.append(_leave_streams)\n    app.on_shutdown.append(_stop_replicas)\n",
         group="queue",
         symptom="a node that stops answers nobody who waits on a stream",
     ),

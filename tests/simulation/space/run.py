@@ -195,7 +195,8 @@ class SpaceRun:
                 status = replica.status()
                 lines.append(
                     f"{name} {group}: {status.role.name} at {status.applied_index} of {status.last_index}, "
-                    f"{status.not_ready_reason or 'ready'}; {tuple(replica.disk_usage())} {replica.disk_limits[:3]}"
+                    f"{status.not_ready_reason or 'ready'}; {tuple(replica.disk_usage())} "
+                    f"{replica.condition.disk_limits[:3]}"
                 )
         return "\n".join(lines)
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.storage.disk_limits import DiskLimits, DiskUsage
-from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.replica import HostedReplica
 
 from .disk import DiskPlan, GroupFiles
 
@@ -31,7 +31,7 @@ LAST_BYTES_MIN = 4 << 20
 
 
 class GroupDisk:
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: HostedReplica) -> None:
         self._node = node
         #: The largest size of the data since this object last requested a snapshot, and the time of that request.
         self._peak_bytes, self._requested_ms = 0, -FREE_AGAIN_MS

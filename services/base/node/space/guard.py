@@ -1,14 +1,14 @@
 """Divides this node's memory and disk space among its groups, and keeps their logs short enough for both."""
 
 import gc
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from mufakat_server.common.system.disk_space import CHECK_SECONDS, DiskSpace
 from mufakat_server.common.system.memory import release_free_memory
 from mufakat_server.common.telemetry.logs import get_logger
-from mufakat_server.raft.hooks import CURRENT_TOPIC
-from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.raft.events import CURRENT_TOPIC
+from mufakat_server.services.base.replicated.replica import HostedReplica
 from mufakat_server.services.base.replicated.room import AMPLE, Footprint, Room
 
 from ..context import NodeContext
@@ -34,44 +34,44 @@ logger = get_logger("services.node.space")
 class SpaceGuard:
     """The groups in `backlogs` stop growing if one voter is full. The others follow the majority."""
 
-    def __init__(self, context: NodeContext, backlogs: Collection[str]) -> None:
-        self._context, self._backlogs = context, backlogs
+    def __init__(self, context: NodeContext, nodes: Mapping[str, HostedReplica], backlogs: Collection[str]) -> None:
+        self._context, self._nodes, self._backlogs = context, nodes, backlogs
         self._rooms = {
             group: GroupRoom(node, context.background, needs_all=group in backlogs)
-            for group, node in context.nodes.items()
+            for group, node in self._nodes.items()
         }
         self._memory = MemoryGauge(0)
-        self._reclaimer = Reclaimer(context.nodes, context.environment.clock_ms)
-        self._disks = {group: GroupDisk(node) for group, node in context.nodes.items()}
+        self._reclaimer = Reclaimer(self._nodes, context.environment.clock_ms)
+        self._disks = {group: GroupDisk(node) for group, node in self._nodes.items()}
         self._disk = DiskPlan(AMPLE, 1.0, 0, 0, AMPLE, AMPLE, AMPLE)
         #: The size of all data when the disk was measured.
         self._planned_bytes = 0
         #: True if the estimates cannot wait for the next measurement of the disk.
         self._is_watching = False
         self._release_due_ms = self._collection_due_ms = 0
-        for node in list(context.nodes.values())[:1]:
+        for node in list(self._nodes.values())[:1]:
             node.on_pulse(self._on_pulse)
-        for node in context.nodes.values():
+        for node in self._nodes.values():
             node.subscribe(CURRENT_TOPIC, lambda _: self._check_memory_limit(self._footprints()))
 
     def on_space(self, space: DiskSpace | None) -> float:
         """Handles a measurement of the disk, or None after an error. Returns the seconds until the next one."""
         context, footprints = self._context, self._footprints()
-        if not context.nodes:
+        if not self._nodes:
             return CHECK_SECONDS
         # An unknown size must not reject writes, or keep a limit that no measurement can lift.
         space = space or DiskSpace(AMPLE, AMPLE)
-        files = {group: self._files(group, footprints.get(group)) for group in context.nodes}
+        files = {group: self._files(group, footprints.get(group)) for group in self._nodes}
         plan = self._disk = plan_disk(space, files.values())
-        self._planned_bytes, context.disk_margin_bytes = self._live_bytes(footprints), plan.margin_bytes
+        self._planned_bytes, context.space.disk_margin_bytes = self._live_bytes(footprints), plan.margin_bytes
         for group, each in files.items():
             self._disks[group].update(plan, each, self._free_bytes)
-        sizes = {group: _state_bytes(context.nodes[group], each) for group, each in footprints.items()}
+        sizes = {group: _state_bytes(self._nodes[group], each) for group, each in footprints.items()}
         self._reclaimer.update(sizes, context.environment.resident_bytes())
         self._check_memory_limit(footprints)
         self._update(footprints)
-        if context.on_disk_space is not None:
-            context.on_disk_space(space)
+        if context.space.on_disk_space is not None:
+            context.space.on_disk_space(space)
         left_bytes = plan.spare_bytes
         if plan.append_bytes < UNLIMITED_BYTES:
             left_bytes = min(left_bytes, plan.append_bytes)
@@ -82,14 +82,14 @@ class SpaceGuard:
             self._update(self._footprints())
 
     def _footprints(self) -> dict[str, Footprint]:
-        machines = {group: node.machine for group, node in self._context.nodes.items()}
+        machines = {group: node.machine for group, node in self._nodes.items()}
         return {group: each.inner.footprint() for group, each in machines.items() if each.has_state}
 
     def _live_bytes(self, footprints: dict[str, Footprint]) -> int:
-        return sum([_state_bytes(self._context.nodes[group], each) for group, each in footprints.items()])
+        return sum([_state_bytes(self._nodes[group], each) for group, each in footprints.items()])
 
     def _files(self, group: str, footprint: Footprint | None) -> GroupFiles:
-        node = self._context.nodes[group]
+        node = self._nodes[group]
         if footprint is None or node.is_rebuilding():
             return self._disks[group].files(None, 0)
         # Before log version 14, a snapshot contains the large payloads.
@@ -107,19 +107,23 @@ class SpaceGuard:
         """Reads the limit again, because a container can be resized. Warns if the groups' limits do not fit."""
         context = self._context
         limit = context.settings.memory_limit_bytes or context.environment.memory_limit_bytes()
-        if limit != context.memory_limit_bytes:
-            self._memory, context.memory_limit_bytes, context.memory_needed_bytes = MemoryGauge(limit), limit, 0
-        if not all([node.is_current and node.machine.has_state for node in context.nodes.values()]):
+        if limit != context.space.memory_limit_bytes:
+            self._memory, context.space.memory_limit_bytes, context.space.memory_needed_bytes = (
+                MemoryGauge(limit),
+                limit,
+                0,
+            )
+        if not all([node.is_current and node.machine.has_state for node in self._nodes.values()]):
             return
         needed = needed_bytes(sum([each.data_bytes_max for each in footprints.values()]))
-        if needed != context.memory_needed_bytes and 0 < limit < needed:
+        if needed != context.space.memory_needed_bytes and 0 < limit < needed:
             logger.warning(
                 "the data limits do not fit into the memory limit, so the node will reject or evict data earlier",
                 limit_bytes=limit,
                 needed_bytes=needed,
                 advice="raise the memory limit, or lower the data limits (docs/operate/sizing.md)",
             )
-        context.memory_needed_bytes = needed
+        context.space.memory_needed_bytes = needed
 
     def _resident_bytes(self, live_bytes: int) -> int:
         """Python's small objects cannot reuse the memory of large ones until it has returned to the system."""
@@ -137,9 +141,9 @@ class SpaceGuard:
         return environment.resident_bytes()
 
     def _update(self, footprints: dict[str, Footprint]) -> None:
-        context, live_bytes = self._context, self._live_bytes(footprints)
+        live_bytes = self._live_bytes(footprints)
         # A state that is being loaded takes memory, but cannot be counted yet. The last estimate stays in effect.
-        if any([node.is_rebuilding() for node in context.nodes.values()]):
+        if any([node.is_rebuilding() for node in self._nodes.values()]):
             for each in self._rooms.values():
                 each.repeat()
             self._is_watching = True
@@ -147,12 +151,12 @@ class SpaceGuard:
         capacity, log_bytes_max = AMPLE, self._disk.log_bytes_max
         if self._memory.limit_bytes:
             capacity = self._memory.capacity(self._resident_bytes(live_bytes), live_bytes)
-            log_bytes_max = min(log_bytes_max, self._memory.log_bytes_max(len(context.nodes)))
+            log_bytes_max = min(log_bytes_max, self._memory.log_bytes_max(len(self._nodes)))
         in_memory, on_disk = capacity - live_bytes, self._planned_bytes + self._disk.growth_bytes - live_bytes
         share = capacity // GUARANTEED_DIVISOR
         self._is_watching = in_memory - share < CHECK_SECONDS * FILL_BYTES_PER_S or on_disk < FILL_BYTES_PER_S
         for group, footprint in footprints.items():
-            node, used = context.nodes[group], footprint.data_bytes
+            node, used = self._nodes[group], footprint.data_bytes
             node.limit_log(log_bytes_max)
             if group in self._backlogs:
                 room = Room(_room(used, in_memory - share, share))
@@ -166,6 +170,6 @@ def _room(used_bytes: int, growth_bytes: int, least_bytes: int = 0) -> int:
     return AMPLE if growth_bytes >= FILL_BYTES_PER_S else max(used_bytes + growth_bytes, least_bytes, ROOM_BYTES_MIN)
 
 
-def _state_bytes(node: Replica, footprint: Footprint) -> int:
+def _state_bytes(node: HostedReplica, footprint: Footprint) -> int:
     keys = node.machine.idempotency
     return footprint.data_bytes + footprint.other_bytes + keys.bytes + keys.archive.bytes

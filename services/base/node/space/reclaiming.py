@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from mufakat_server.common.clock import Clock
 from mufakat_server.common.system.memory import release_free_memory
 from mufakat_server.common.timers import PAUSE_FACTOR, Chore
-from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.replica import HostedReplica
 
 #: The shortest intervals between two releases of free pages, and between two full garbage collections.
 RELEASE_MS, COLLECTION_MS = 10_000, 120_000
@@ -45,7 +45,7 @@ class Shrinkage:
 
 
 class Reclaimer:
-    def __init__(self, nodes: Mapping[str, Replica], clock_ms: Clock) -> None:
+    def __init__(self, nodes: Mapping[str, HostedReplica], clock_ms: Clock) -> None:
         self._nodes, self._clock_ms = nodes, clock_ms
         self._shrinkages = {group: Shrinkage() for group in nodes}
         self._collection = Chore(_collect, COLLECTION_MS, clock_ms)

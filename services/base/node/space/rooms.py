@@ -6,7 +6,7 @@ from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.wire import WireError, pack, unpacker
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.replica import HostedReplica
 from mufakat_server.services.base.replicated.room import Footprint, Room, SetRoom
 
 BEACON = b"room"
@@ -21,7 +21,7 @@ _unpack_room = unpacker(Room)
 class GroupRoom:
     """`needs_all` is True if the data must fit on every running voter, and False if a majority is enough."""
 
-    def __init__(self, node: Replica, background: Background, *, needs_all: bool) -> None:
+    def __init__(self, node: HostedReplica, background: Background, *, needs_all: bool) -> None:
         self._node, self._background, self._needs_all = node, background, needs_all
         #: The estimate of each node with scarce space, and its time. Usually empty.
         self.estimates: dict[str, tuple[Room, int]] = {}

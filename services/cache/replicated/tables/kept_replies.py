@@ -10,8 +10,9 @@ from typing import Any
 
 from msgspec import Struct, field
 
-#: Event topic: a `RepliedEvent`.
-REPLIED_TOPIC = "cache.replied"
+from mufakat_server.raft.events import Topic
+
+REPLIED_TOPIC = Topic["RepliedEvent"]("cache.replied")
 #: Maximum size of the replies that are kept for one node. Beyond that, the oldest are forgotten.
 REPLIES_BYTES_MAX = 64 << 20
 #: Replies are also forgotten after this time, because their node may be idle or removed.

@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from typing import Any
 from zlib import crc32
 
+from mufakat_server.raft.events import Topic
+
 #: The table has two dicts (generations). When `_recent` has this many keys, it replaces `_older`.
 GENERATION_KEYS_MAX = 1024
 #: Topic of the event for a key that one log entry both created and removed. No other event reports such a key.
-TRANSIENT_TOPIC = "cache.transient"
+TRANSIENT_TOPIC = Topic[str]("cache.transient")
 
 
 class Removals:

@@ -87,7 +87,7 @@ class Streams:
         #: The open streams, and whether each one has asked for notices.
         self._streams: dict[Stream, bool] = {}
         self._sick_cause = sick_cause(context)
-        context.verdict.listeners.append(self._on_verdict)
+        context.host_state.verdict.listeners.append(self._on_verdict)
         settings = context.settings
         self._relaying = relaying
         self._relays = Relays(relaying, settings)
@@ -142,7 +142,7 @@ class Streams:
         nodes = tuple(nodes_of(self._context))
         role = None if token is None else token.role
         prefixes = token.prefixes if token is not None and token.is_limited else None
-        site, id = site_for(settings, authority), self._context.reported_cluster_id
+        site, id = site_for(settings, authority), self._context.host_state.reported_cluster_id
         return Greeting(
             settings.node_id,
             settings.groups,

@@ -13,19 +13,15 @@ from itertools import islice
 
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.hooks import RESTORED_TOPIC
+from mufakat_server.raft.events import RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.room import SHORTAGES
 from mufakat_server.services.cache.replica import replica_of
-from mufakat_server.services.cache.replicated.commands import SetSubscriptions
+from mufakat_server.services.cache.replicated.commands import SUBSCRIPTIONS_TOPIC, SetSubscriptions
 from mufakat_server.services.cache.replicated.room import spare_bytes
-from mufakat_server.services.cache.replicated.subscriptions import (
-    NAME_OVERHEAD_BYTES,
-    SUBSCRIPTIONS_TOPIC,
-    Subscriptions,
-)
+from mufakat_server.services.cache.replicated.subscriptions import NAME_OVERHEAD_BYTES, Subscriptions
 
 from ..resp.replies import RedisError
 

@@ -11,19 +11,16 @@ node invalidates the oldest keys and then forgets them. Such extra invalidations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Set
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-from mufakat_server.raft.hooks import RESTORED_TOPIC, UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.replicated.limits import text_bytes
-from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.databases import key_in
+from mufakat_server.services.cache.replica import CacheReplica
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
 from ..resp.replies import Push, RedisError
-
-if TYPE_CHECKING:
-    from mufakat_server.services.cache.replicated.machine import CacheMachine
 
 #: Maximum memory of a node's tracking table. Each (key, client) pair counts as the key's size plus the overhead.
 TRACKED_BYTES_MAX = 64 << 20
@@ -111,7 +108,7 @@ class TrackedClient:
 
 
 class Tracking:
-    def __init__(self, node: Replica["CacheMachine"]) -> None:
+    def __init__(self, node: CacheReplica) -> None:
         self._node = node
         self._clients: set[TrackedClient] = set()
         self._broadcasts: set[TrackedClient] = set()

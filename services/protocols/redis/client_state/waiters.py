@@ -10,22 +10,19 @@ older client, that client goes first. This node waits for at most `PATIENCE_SECO
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
-from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
+from mufakat_server.services.cache.replica import CacheReplica
 from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.cache.replicated.commands import SetSubscriptions
+from mufakat_server.services.cache.replicated.commands import SUBSCRIPTIONS_TOPIC, SetSubscriptions
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
-from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, SUBSCRIPTIONS_TOPIC
+from mufakat_server.services.cache.replicated.subscriptions import BLOCKED
 
 from .subscription_table import SubscriptionTable
-
-if TYPE_CHECKING:
-    from mufakat_server.services.cache.replicated.machine import CacheMachine
 
 PATIENCE_SECONDS = 0.1
 #: Maximum number of clients that are woken in one iteration of the event loop.
@@ -102,7 +99,7 @@ class _Queue:
 
 
 class Waiters:
-    def __init__(self, node: Replica["CacheMachine"], subscription_table: SubscriptionTable) -> None:
+    def __init__(self, node: CacheReplica, subscription_table: SubscriptionTable) -> None:
         self._node = node
         self._subscription_table = subscription_table
         #: Key -> `(kind, group)` -> queue.

@@ -9,7 +9,7 @@ transaction's own entry. The state machine checks those entries itself, with a t
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from mufakat_server.raft.hooks import RESTORED_TOPIC
+from mufakat_server.raft.events import RESTORED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC

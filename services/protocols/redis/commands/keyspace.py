@@ -17,7 +17,7 @@ from mufakat_server.common.settings.tokens import narrowed, page_in
 from mufakat_server.services.cache.databases import DATABASES, ESCAPE, escaped, key_in
 from mufakat_server.services.cache.key_scan import KeyScan
 from mufakat_server.services.cache.layouts import type_of
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.reading import wait_released, wait_settled
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.cache.replicated.store import LineStore
@@ -229,7 +229,7 @@ def randomkey_staged(staged: StagedChanges, arguments: Arguments) -> Any:
 @connection("randomkey", 1)
 async def randomkey(session: Session, arguments: Arguments) -> Any:
     await session.call.context.wait_started(session.call.group, session.call.deadline_ms)
-    store, database = session.call.context.parts[Coherence].store, session.database
+    store, database = local_cache(session.call.context).coherence.store, session.database
     random, allowed = session.call.context.environment.random, session.call.key_prefixes
     # If there are many keys, start at a random position. If no key follows it, start at the first key.
     start = chr(random.randrange(0x20, 0x7F)) if count_keys(store, database, allowed) > KEYS_MAX else ""
@@ -267,7 +267,7 @@ def flush_staged(staged: StagedChanges, arguments: Arguments) -> Any:
 @connection("flushall", -1)
 async def flush(session: Session, arguments: Arguments) -> Any:
     """Deletes all keys that existed or were being computed when the command started, one page at a time."""
-    databases, coherence = _flushed(arguments, session.database), session.call.context.parts[Coherence]
+    databases, coherence = _flushed(arguments, session.database), local_cache(session.call.context).coherence
     await session.call.linearizable()
     await wait_settled(session.call)
     # The fill leases go first. Otherwise a fill could store its value in a page that is already done.

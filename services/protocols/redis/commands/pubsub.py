@@ -8,9 +8,9 @@ from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATT
 from mufakat_server.services.cache.request_limits import limits_of
 
 from ..datatypes.containers import matches
-from ..pubsub.channels import NAMES_PER_TURN, SENTINEL_CHANNELS, Channels, check_name, is_local
+from ..parts import local_redis
+from ..pubsub.channels import NAMES_PER_TURN, SENTINEL_CHANNELS, check_name, is_local
 from ..pubsub.deliveries import KEY_EVENTS_PREFIX
-from ..pubsub.subscribers import subscribers_of
 from ..pubsub.tracking_redirect import INVALIDATIONS
 from ..resp.errors import misused_subcommand
 from ..resp.replies import Push, RedisError, Replies, encode
@@ -50,14 +50,14 @@ def subscribe(session: Session, arguments: Arguments) -> Any:
 
 
 def _subscribe(session: Session, word: bytes, names: Arguments) -> Replies:
-    kind, parts = _KINDS[word], session.call.context.parts
+    kind = _KINDS[word]
     for name in names:
         # For patterns, invalidations and keyspace notifications, access is checked per message.
         is_filtered = kind == PATTERN or name == INVALIDATIONS or name.startswith(KEY_EVENTS_PREFIX)
         if not is_filtered and not is_local(kind, name):
             session.call.check_key(name)
     count, known, replies = _count(session, kind), set(names) & session.subscriptions.get(kind, {}).keys(), Replies()
-    parts[Channels].add(session, kind, names)
+    local_redis(session.call.context).channels.add(session, kind, names)
     for name in names:
         count += name not in known
         known.add(name)
@@ -79,9 +79,9 @@ def unsubscribe(session: Session, arguments: Arguments) -> Any:
 
 
 def _unsubscribe(session: Session, word: bytes, names: Arguments) -> Replies:
-    kind, parts = _KINDS[word], session.call.context.parts
+    kind = _KINDS[word]
     count, known, replies = _count(session, kind), set(names) & session.subscriptions.get(kind, {}).keys(), Replies()
-    parts[Channels].remove(session, kind, names)
+    local_redis(session.call.context).channels.remove(session, kind, names)
     for name in names:
         count -= name in known
         known.discard(name)
@@ -103,7 +103,7 @@ def publish(staged: StagedChanges, arguments: Arguments) -> Any:
     if staged.call is not None and staged.call.is_limited:
         staged.call.check_key(channel)
     staged.publish((kind, channel, payload))
-    return subscribers_of(staged.context).count(kind, channel, staged.spend)
+    return staged.subscribers().count(kind, channel, staged.spend)
 
 
 @data("pubsub", -2, NO_KEYS, subcommands=_PUBSUB)
@@ -113,7 +113,7 @@ def pubsub(staged: StagedChanges, arguments: Arguments) -> Any:
         return [name.decode() for name in _PUBSUB]
     staged.replica()
     kind = PATTERN if subcommand == b"NUMPAT" else SHARD if b"SHARD" in subcommand else CHANNEL
-    tables, prefixes = subscribers_of(staged.context).tables(kind), staged.key_prefixes
+    tables, prefixes = staged.subscribers().tables(kind), staged.key_prefixes
     if subcommand.endswith(b"NUMSUB"):
         counts: list[bytes | int] = []
         for name in names:

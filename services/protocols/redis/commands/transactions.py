@@ -16,7 +16,7 @@ from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.cache.request_limits import limits_of
 
-from ..client_state.watches import Watch, Watches
+from ..client_state.watches import Watch
 from ..resp.key_names import name_of
 from ..resp.replies import NO_ARRAY, OK, Encoded, RedisError, encode
 from ..session import Session
@@ -94,7 +94,7 @@ async def execute(session: Session, arguments: Arguments) -> Any:
         raise
     finally:
         if watch is not None:
-            session.call.context.parts[Watches].end(watch)
+            session.watches.end(watch)
     if len(outcomes) == 1:
         return outcomes[0]
     own = [(command, words) for command, words in queue if is_for_origin(command)]
@@ -146,7 +146,7 @@ async def _watch_keys(session: Session, watched: Watch, names: list[str]) -> Non
     else:
         watched.is_dirty = True
     for name, row in rows.items():
-        session.call.context.parts[Watches].add(watched, name, 0 if row is None else row.version)
+        session.watches.add(watched, name, 0 if row is None else row.version)
 
 
 @connection("unwatch", 1)

@@ -7,9 +7,8 @@ from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.net.connection_usage import Usage
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.services.base.api.errors import from_raft, refused
-from mufakat_server.services.base.node.slow_commands import SlowCommands
 
-from ..monitoring.command_metrics import CommandCounts
+from ..parts import local_redis
 from ..resp.errors import Unblocked, from_api
 from ..resp.replies import NO_ARRAY, RedisError, Replies
 from ..session import SLOW_WORDS_MAX, Session
@@ -33,8 +32,8 @@ class Responder:
         self._usage = usage
         self._flow = flow
         self._turn = turn
-        self._counts = session.call.context.parts[CommandCounts]
-        self._slow = session.call.context.parts[SlowCommands]
+        self._counts = local_redis(session.call.context).counts
+        self._slow = session.slow_log
         #: When the running command began to wait for data, as `BLPOP` does. 0 if it has not waited.
         self.blocked_s = 0.0
 

@@ -26,22 +26,20 @@ from mufakat_server.common.net.connection_usage import Usage
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.cache.local.sharing import Sharing
+from mufakat_server.services.cache.local.parts import local_cache
 
+from ..client_state.memory_budget import FREE_BYTES
 from ..client_state.output import HELD_BYTES_MAX, Output
-from ..misses import Misses
-from ..pubsub.channels import Channels
+from ..parts import local_redis
 from ..resp.parser import SINGLE_BYTES_MAX, CommandParser, ProtocolError
 from ..resp.replies import RedisError, encode
 from ..scripts.permission import may_use_lua
 from ..session import ConnectionMemory, Session
 from ..table import COMMANDS, Arguments
-from .abandoned_commands import AbandonedCommandDetector
 from .answering import ClientCommand, Responder
 from .flow_control import FlowControl, command_limits
 from .graceful_close import Finisher
 from .local_hits import LocalHits, Read, known_reads, read_of, remember
-from .memory_budget import FREE_BYTES
 from .turn import BYTES_PER_TURN, COMMANDS_PER_TURN, Turn
 
 #: Maximum number of reply bytes that are buffered before they are written.
@@ -111,8 +109,8 @@ class RedisConnection(asyncio.Protocol):
         self._flow = FlowControl(session, self.transport, self._parser)
         self._hits = LocalHits(session, self.usage, self._flow, self._turn)
         self._responder = Responder(session, self.usage, self._flow, self._turn)
-        self._channels = context.parts[Channels]
-        self._abandoned_commands = context.parts[AbandonedCommandDetector]
+        self._channels = local_redis(context).channels
+        self._abandoned_commands = local_redis(context).abandoned_commands
         self._update_fast_path(session)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -303,7 +301,7 @@ class RedisConnection(asyncio.Protocol):
             read = read_of(arguments, session.database)
             if read is None or (reply := self._hits.reply_to(read)) is None:
                 if read is not None and self._parser.parsed:
-                    session.call.context.parts[Sharing].count_delayed_commands(len(self._parser.parsed))
+                    local_cache(session.call.context).sharing.count_delayed_commands(len(self._parser.parsed))
                 return arguments
             output.replies.append(reply)
             output.reply_bytes += len(reply)
@@ -341,7 +339,7 @@ class RedisConnection(asyncio.Protocol):
         """Starts the only buffered command if it is a `GET` of a key that seems to be missing."""
         if read.command.name != "get" or self._channels.counted:
             return False
-        answered = session.call.context.parts[Misses].submit(session.call, read.words[1], read.name)
+        answered = session.runners.misses.submit(session.call, read.words[1], read.name)
         if answered is not None:
             self._is_serving = True
             self._await_batch(session, transport, [(read.command, read.words)], answered, perf_counter())

@@ -12,11 +12,12 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.request_limits import limits_of
 
+from ..client_state.memory_budget import FREE_BYTES
+from ..parts import local_redis
 from ..resp.parser import ARGUMENTS_PER_ITEM, TOO_LARGE, CommandParser
 from ..resp.replies import RedisError, estimated_bytes
 from ..session import Session
 from ..table import Arguments, find
-from .memory_budget import FREE_BYTES, MemoryBudget
 
 #: Maximum bytes that a connection reads ahead.
 READ_AHEAD_BYTES_MAX = 256 << 20
@@ -46,7 +47,7 @@ class FlowControl:
         self._transport = transport
         self._parser = parser
         self._output = session.output
-        self._budget = session.call.context.parts[MemoryBudget]
+        self._budget = local_redis(session.call.context).budget
         #: While a command runs, reading pauses once the total of bytes received on this connection exceeds this.
         self._reads_until = 0
         #: The memory of the open transaction when the running command began. It is still in use during `EXEC`.

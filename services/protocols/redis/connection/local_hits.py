@@ -5,18 +5,16 @@ from time import perf_counter
 from msgspec import Struct
 
 from mufakat_server.common.net.connection_usage import Usage
-from mufakat_server.services.base.node.slow_commands import SlowCommands
 from mufakat_server.services.cache.databases import name_in
-from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.lines import LocalLine
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.request_limits import limits_of
 
-from ..monitoring.command_metrics import CommandCounts
+from ..parts import local_redis
 from ..resp.replies import PIECE_BYTES, encode, encode_in_pieces, encode_short
 from ..resp.values import from_json
 from ..session import Session
 from ..table import COMMANDS, ONE_KEY, Arguments, Command
-from ..views import Views
 from .flow_control import FlowControl
 from .turn import Turn
 
@@ -79,13 +77,13 @@ class LocalHits:
         self._flow = flow
         self._turn = turn
         self._call, context = session.call, session.call.context
-        self._coherence = context.parts[Coherence]
-        self._view = context.parts[Views].cached_key
+        self._coherence = local_cache(context).coherence
+        self._view = local_redis(context).runners.views.cached_key
         self._hits = context.metrics.cache_hit_total.labels()
         self._served = context.metrics.served
-        self._counts = context.parts[CommandCounts]
+        self._counts = local_redis(context).counts
         self._get_buckets = self._counts.done("get").counts
-        self._slow = context.parts[SlowCommands]
+        self._slow = local_redis(context).slow_log
         self._monitors = session.monitors
 
     def reply_to(self, read: Read) -> bytes | None:

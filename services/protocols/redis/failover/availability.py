@@ -25,10 +25,10 @@ from msgspec import Struct
 from mufakat_server.common.settings.parsers import Address
 from mufakat_server.common.wire import WireError, pack, pack_known, unpacker
 from mufakat_server.raft.core.quorum import is_quorum
-from mufakat_server.raft.hooks import LEADERLESS_SECONDS, PEER_LOST_TOPIC
+from mufakat_server.raft.events import LEADERLESS_SECONDS, PEER_LOST_TOPIC
 from mufakat_server.raft.runtime.pulse import PULSE_MS
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 
 #: A peer is probed if it has been silent for this long. A probe that fails sooner than this was refused.
 OVERDUE_MS = 500
@@ -77,9 +77,9 @@ class Availability:
     """One node's view of the available nodes. Calls `on_change` whenever the view may have changed."""
 
     def __init__(self, context: NodeContext, on_change: Callable[[], None]) -> None:
-        self._node = context.nodes[GROUP]
+        self._node = replica_of(context)
         self._background = context.background
-        self._verdict = context.verdict
+        self._verdict = context.host_state.verdict
         self._on_change = on_change
         self._election_timeout_ms = context.settings.election_timeout_max_ms
         self._site = context.settings.redis_site

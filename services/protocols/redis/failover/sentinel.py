@@ -24,7 +24,7 @@ from functools import partial
 from hashlib import sha1
 
 from mufakat_server.common.settings.parsers import Address, parse_address
-from mufakat_server.raft.hooks import CLOSED_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC
 from mufakat_server.services.base.api.other_nodes import nodes_of
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP

@@ -9,9 +9,9 @@ from .command_metrics import CommandCounts, Totals
 
 
 class Statistics:
-    def __init__(self, context: NodeContext, clients_max: int) -> None:
+    def __init__(self, context: NodeContext, counts: CommandCounts, clients_max: int) -> None:
         self._context = context
-        self._counts = context.parts[CommandCounts]
+        self._counts = counts
         self.clients_max = clients_max
         self.accepted_connections = self.rejected_connections = 0
         self.commands_per_s = 0

@@ -39,7 +39,7 @@ class Monitors(dict[Monitor, RedisCall]):
         context = sender.context
         shown = shortened(words, context.tokens, words_max=WORDS_MAX, word_bytes_max=WORD_BYTES_MAX)
         quoted = '" "'.join(word.decode("latin-1").translate(_ESCAPES) for word in shown)
-        seconds, microseconds = divmod(context.wall_clock.now_us(), 1_000_000)
+        seconds, microseconds = divmod(context.host_state.wall_clock.now_us(), 1_000_000)
         line = f'+{seconds}.{microseconds:06} [{database} {address}] "{quoted}"\r\n'.encode()
         for monitor, viewer in tuple(self.items()):
             if monitor.unsent_bytes() > UNSENT_BYTES_MAX:

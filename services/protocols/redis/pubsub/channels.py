@@ -26,14 +26,15 @@ from typing import NamedTuple
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
 from mufakat_server.raft.errors import RaftError, StorageFailed
-from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.replicated.commands import Message
+from mufakat_server.services.cache.replica import replica_of
+from mufakat_server.services.cache.replicated.commands import MESSAGES_TOPIC, Message
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
-from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC, PATTERN, SHARD
+from mufakat_server.services.cache.replicated.subscriptions import PATTERN, SHARD
 from mufakat_server.services.cache.request_limits import RequestLimits, limits_of
 
 from ..client_state.output import Unsent
@@ -121,7 +122,7 @@ class _Change:
 class Channels:
     def __init__(self, context: NodeContext, subscription_table: SubscriptionTable) -> None:
         self._context = context
-        self._node = context.nodes[GROUP]
+        self._node = replica_of(context)
         self._subscription_table = subscription_table
         #: The pending `_changes` are not applied here yet.
         self._deliveries = Deliveries(self._disconnect)

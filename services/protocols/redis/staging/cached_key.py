@@ -33,7 +33,7 @@ class CachedKey(StagedChanges):
         context = self.context
         self._key, self._line, self._pause_steps = words[1], line, HIT_STEPS_MAX
         self.work_steps = self._bytes = 0
-        self.limits, self.wall_ms = limits_of(context), context.wall_clock.now_ms()
+        self.limits, self.wall_ms = limits_of(context), context.host_state.wall_clock.now_ms()
         try:
             return read(self, words)
         finally:

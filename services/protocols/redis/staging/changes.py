@@ -19,7 +19,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.versions import KEY_TAGS_SINCE, TIMES_SINCE
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH, TIMED_HASH
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.reading import Row, SupersededLine
 from mufakat_server.services.cache.replicated.collection import Collection, Splice
 from mufakat_server.services.cache.replicated.commands import (
@@ -46,6 +46,7 @@ from .intents import Intent
 from .invalidations import Invalidations
 from .long_runs import LongRun, NeedsLongRun
 from .savepoints import Savepoints
+from .subscribers import Subscribers
 from .types import Listing, NotUpgraded, RowNotRead, StagedChange, TooMuchWork
 
 #: Work is counted in steps of about 0.1 us. These are the costs of an element, a splice, a key and a message.
@@ -95,7 +96,7 @@ class StagedChanges(Savepoints):
         "_bytes", "_bytes_max", "_find", "_find_script", "_is_partial", "_is_upgraded", "_loaded_before",
         "_pause_steps", "blocked_s", "call", "commands", "context", "database", "intent", "interpreter", "limits",
         "loaded", "long_run", "misses_script", "names", "now_ms", "on_listing", "on_use", "purpose", "reads_replica",
-        "script_steps", "steps", "versions", "wall_ms", "will_be_pinned", "work_steps",
+        "script_steps", "steps", "subscribers", "versions", "wall_ms", "will_be_pinned", "work_steps",
     )  # fmt: skip
 
     def __init__(
@@ -106,15 +107,17 @@ class StagedChanges(Savepoints):
         now_ms: int,
         interpreter: ScriptRunner,
         find_script: Callable[[str], bytes | None],
+        subscribers: Callable[[], Subscribers],
         is_upgraded: bool = True,
         is_partial: bool = False,
     ) -> None:
         super().__init__()
         self.context = context
         self._find = find
+        self.subscribers = subscribers
         self.now_ms = now_ms
         #: Unix time.
-        self.wall_ms = context.wall_clock.now_ms()
+        self.wall_ms = context.host_state.wall_clock.now_ms()
         self.limits = limits_of(context)
         # Bytes may be read and then written, and base64 makes stored bytes a third longer.
         self._bytes_max = 3 * self.limits.data_bytes
@@ -244,7 +247,7 @@ class StagedChanges(Savepoints):
         if self._is_partial:
             raise RowNotRead
         self.reads_replica = True
-        return self.context.parts[Coherence].store
+        return local_cache(self.context).coherence.store
 
     def list_keys(self, database: int, pattern: bytes = b"*") -> LineStore:
         """Works like `replica`, for a command that depends on which keys match the pattern."""
@@ -333,7 +336,7 @@ class StagedChanges(Savepoints):
             raise RowNotRead
         if row is None or row.expires_at is None:
             return None
-        deadline = self.context.parts[Coherence].store.deadline_of(row)
+        deadline = local_cache(self.context).coherence.store.deadline_of(row)
         assert deadline is not None, "the line expires"
         return StoredTtl(max(1, deadline - now_ms), row)
 

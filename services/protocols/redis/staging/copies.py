@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated.collection import Collection
 
 from .changes import StagedChanges
@@ -31,6 +31,6 @@ def copy_of(staged: StagedChanges, key: bytes) -> KeyCopy | None:
     if isinstance(stored, Collection):
         draft = None if change is None else change.value
         return KeyCopy(draft if isinstance(draft, Draft) else Draft(stored, name), ttl_ms, False, tags)
-    is_pinned = staged.context.parts[Coherence].store.is_pinned(name)
+    is_pinned = local_cache(staged.context).coherence.store.is_pinned(name)
     is_pinned |= staged.will_be_pinned is not None and staged.will_be_pinned(name)
     return KeyCopy(stored, ttl_ms, is_pinned or (change is not None and change.is_pinned), tags)

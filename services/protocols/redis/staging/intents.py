@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache.layouts import LIST, STREAM
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import BOOKKEEPING, DRAINING, ENQUEUING, KEEP_EXPIRY, STORING
 from mufakat_server.services.cache.replicated.eviction_policies import RESERVE_DIVISOR
@@ -67,7 +67,7 @@ class Intent(Struct):
 
 def room_for_deliveries(context: NodeContext) -> int:
     """Returns the bytes that one read of a stream may use to record its pending entries."""
-    store = context.parts[Coherence].store
+    store = local_cache(context).coherence.store
     bytes_max = store.bytes_max()
     free = store.policy.quota(bytes_max) - store.protected_usage()[1]
     return max(free, bytes_max // RESERVE_DIVISOR // READS_PER_RESERVE)
@@ -78,5 +78,5 @@ def _is_backlog(value: Collection, context: NodeContext) -> bool:
     Returns True for a list, and for a collection that is too large to be the records of workers."""
     if value.kind in (LIST, STREAM):
         return value.kind == LIST
-    bytes_max = context.parts[Coherence].store.bytes_max()
+    bytes_max = local_cache(context).coherence.store.bytes_max()
     return len(value) > bytes_max // RESERVE_DIVISOR

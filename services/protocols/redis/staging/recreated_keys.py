@@ -5,7 +5,7 @@ deletions (see `key_tags` of the cache) would then store a stale value. So the b
 """
 
 from mufakat_server.services.cache.databases import key_in
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated.tables.key_tags import announced_names, key_tag
 
 from .changes import StagedChanges
@@ -14,7 +14,7 @@ from .pacing import paced
 
 def end_dependent_fills(staged: StagedChanges) -> None:
     """Call this after a command, if `staged.recreated` has keys."""
-    store = staged.context.parts[Coherence].store
+    store = local_cache(staged.context).coherence.store
     names, staged.recreated = staged.recreated, {}
     if not store.announced_tags:
         return

@@ -20,7 +20,8 @@ HASHES_MAX = 100
 
 
 class FieldSweeper:
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
+        self._forwarder = forwarder
         self._context = context
         self._node = replica_of(context)
         self._is_sweeping = False
@@ -32,9 +33,15 @@ class FieldSweeper:
             self._context.background.start("remove due hash fields", self._sweep())
 
     def _next_request(self) -> CommandRequest | None:
-        if not self._node.leads or not self._node.machine.has_state or self._context.wall_clock.is_disputed():
+        if (
+            not self._node.leads
+            or not self._node.machine.has_state
+            or self._context.host_state.wall_clock.is_disputed()
+        ):
             return None
-        due = map(key_in, self._node.machine.inner.store.field_deadlines.due(self._context.wall_clock.now_ms()))
+        due = map(
+            key_in, self._node.machine.inner.store.field_deadlines.due(self._context.host_state.wall_clock.now_ms())
+        )
         # The limit may have been lowered. No command can use a longer key then, and it must not hold up the others.
         key_bytes = limits_of(self._context).key_bytes
         commands = ([EXPIRE_FIELDS, b"%d" % database, key] for database, key in due if len(key) <= key_bytes)
@@ -44,7 +51,7 @@ class FieldSweeper:
     async def _sweep(self) -> None:
         try:
             while request := self._next_request():
-                outcomes = await self._context.parts[Forwarder].submit(request).answered
+                outcomes = await self._forwarder.submit(request).answered
                 if any(isinstance(each, Exception) for each in outcomes):
                     # The next pulse tries again.
                     return

@@ -21,16 +21,17 @@ from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.wire import pack_known
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
-from mufakat_server.raft.hooks import ENDED_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.events import ENDED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 
 from ..resp.replies import NO_ARRAY
+from ..views import Views
 from .link import FRAME, RECEIPT, Uplink, unpack_receipt
 from .messages import SECTION_BYTES, CommandRequest, ForwardedRequests, Reply, unpack_replies
 from .optimistic import OptimisticWriter
@@ -49,11 +50,11 @@ class _Applied(Struct):
 
 
 class Forwarder:
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, views: Views, receiver: Receiver) -> None:
         self._context = context
         node = self._node = replica_of(context)
-        self._receiver = context.parts[Receiver]
-        self._optimistic = OptimisticWriter(context, self._queue)
+        self._receiver = receiver
+        self._optimistic = OptimisticWriter(context, views, self._queue)
         self._stalls = StallReports(context)
         self._loop = asyncio.get_running_loop()
         self._numbers = count(1)
@@ -207,7 +208,7 @@ class Forwarder:
         context, released_index = self._context, self._node.released_index()
         while self._applied and self._applied[0].replied.index <= released_index:
             applied, served = self._applied.popleft(), context.metrics.served
-            context.parts[Coherence].grant_all(applied.keys, applied.replied.index)
+            local_cache(context).coherence.grant_all(applied.keys, applied.replied.index)
             for pending, reply in applied.answers:
                 served.cache_writes += reply.changes
                 pending.answer(context, applied.replied, reply)

@@ -8,18 +8,16 @@ raise an exception, and discard the other results of the pipeline or transaction
 """
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.cache.replica import CacheReplica
 from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 
 from ..resp.replies import OK, Encoded, RedisError, encode
 from .messages import Expiring
-
-if TYPE_CHECKING:
-    from mufakat_server.services.cache.replicated.machine import CacheMachine
 
 #: A reply is late if it takes at least this long. Shorter delays are normal, even if they exceed the time to live.
 LATE_MS = 250
@@ -38,7 +36,7 @@ async def catch_up(node: Replica) -> bool:
 
 
 def is_lost(
-    node: Replica["CacheMachine"], replied: Replied, each: Expiring, outcome: Any, waited_ms: int, is_current: bool
+    node: CacheReplica, replied: Replied, each: Expiring, outcome: Any, waited_ms: int, is_current: bool
 ) -> bool:
     """Returns True if `outcome` must not report success. `waited_ms` is the local time since it was sent."""
     if each.ttl_ms > (node.cluster_time_ms() - replied.time_ms if is_current else waited_ms):

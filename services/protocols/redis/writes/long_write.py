@@ -45,7 +45,17 @@ class Phase(Enum):
 class LongWrite:
     """The writer calls `on_turn` in each turn, and `cancel` if the write fails or this node stops leading."""
 
-    def __init__(self, context: NodeContext, reservations: Reservations, origin: Origin, job: Job) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        views: Views,
+        stalls: StallRecords,
+        reservations: Reservations,
+        origin: Origin,
+        job: Job,
+    ) -> None:
+        self._views = views
+        self._stalls = stalls
         self._context = context
         self._node = replica_of(context)
         self._term = self._node.term
@@ -96,19 +106,19 @@ class LongWrite:
         # The later phases run none of the client's code, and their steps are bounded.
         is_running, began_ms, began_cpu_s = self.phase is Phase.RUNNING, environment.clock_ms(), environment.cpu_s()
         yield
-        if is_running and self._context.parts[StallRecords].has_worked(began_cpu_s):
+        if is_running and self._stalls.has_worked(began_cpu_s):
             asyncio.get_running_loop().call_soon(self._after_slice, began_ms)
 
     def _after_slice(self, began_ms: int) -> None:
-        records, blocked_ms = self._context.parts[StallRecords], self._context.environment.clock_ms() - began_ms
+        records, blocked_ms = self._stalls, self._context.environment.clock_ms() - began_ms
         self._is_in_doubt = records.is_stall(blocked_ms)
         records.on_blocked(self.origin.boot, self.job, 0, blocked_ms)
 
     def _write(self, interpreter: Interpreter) -> None:
         self._append(encode_command(BeginLarge(self.origin.node)))
-        time_ms, wall_ms = self._node.leader_log.last_time_ms(), self._context.wall_clock.now_ms()
+        time_ms, wall_ms = self._node.leader_log.last_time_ms(), self._context.host_state.wall_clock.now_ms()
         self._wait_applied(self.last_index)
-        staged = self._context.parts[Views].open(now_ms=time_ms)
+        staged = self._views.open(now_ms=time_ms)
         staged.long_run, staged.interpreter, staged.wall_ms = self._run, interpreter, wall_ms
         staged.on_use, staged.on_listing = self._reserve, self._reserve_listing
         batch = Batch(staged)

@@ -46,10 +46,10 @@ _OVERTAKEN = "TRYAGAIN other clients kept changing these keys; the command had n
 class OptimisticWriter:
     """`requeue` takes a request back, and chooses its path again."""
 
-    def __init__(self, context: NodeContext, requeue: Callable[[Pending], None]) -> None:
+    def __init__(self, context: NodeContext, views: Views, requeue: Callable[[Pending], None]) -> None:
         self._context, self._requeue = context, requeue
         self._node = replica_of(context)
-        self._views = context.parts[Views]
+        self._views = views
         self._long_interpreter = self._views.new_interpreter()
         self._call = RedisCall(context, "")
         self._sender, self._number = context.new_waiter_id(), 0

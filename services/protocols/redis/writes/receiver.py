@@ -6,13 +6,15 @@ Every member of the cache group has a receiver, even if its own Redis port is of
 from dataclasses import dataclass
 
 from mufakat_server.common.wire import pack_known
-from mufakat_server.raft.hooks import OPENING_TOPIC
+from mufakat_server.raft.events import OPENING_TOPIC
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC, FailedEvent
 
+from ..views import Views
 from .link import FRAME, RECEIPT, Downlink, unpack_frame
 from .messages import CommandRequest, Following, ForwardedRequests, unpack_requests
+from .stalls import StallRecords
 from .writer import Writer
 
 #: A link is closed if it has stopped within a large request for this long. Its node has probably died.
@@ -28,7 +30,9 @@ class _Link:
 
 
 class Receiver:
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, views: Views, stalls: StallRecords) -> None:
+        self._views = views
+        self._stalls = stalls
         self._context = context
         node = self._node = replica_of(context)
         #: The term of the attributes below.
@@ -79,7 +83,7 @@ class Receiver:
         if self._writer is None:
             if not node.has_applied_term():
                 return
-            self._writer = Writer(self._context)
+            self._writer = Writer(self._context, self._views, self._stalls)
         arrived, self._arrived = self._arrived, []
         for peer, message in arrived:
             self._writer.accept(peer, message)

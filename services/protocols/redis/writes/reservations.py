@@ -5,10 +5,9 @@ has lost against a command of another protocol reserves its keys until it has ru
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
-from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.databases import key_in
+from mufakat_server.services.cache.replica import CacheReplica
 from mufakat_server.services.cache.replicated.commands import Invalidate, Joined, decode
 from mufakat_server.services.cache.replicated.large_commits import changed_names
 from mufakat_server.services.cache.replicated.used_names import read_names, tag_name, written_names
@@ -17,15 +16,12 @@ from ..resp.glob_patterns import glob
 from ..staging.changes import StagedChanges
 from ..staging.types import Listing
 
-if TYPE_CHECKING:
-    from mufakat_server.services.cache.replicated.machine import CacheMachine
-
 #: A long write that lists more patterns than this reserves all keys.
 LISTINGS_MAX = 64
 
 
 class Reservations:
-    def __init__(self, node: Replica["CacheMachine"]) -> None:
+    def __init__(self, node: CacheReplica) -> None:
         self._log = node.leader_log
         self._store = node.machine.inner.store
         #: The keys and tags of the batches that run again.

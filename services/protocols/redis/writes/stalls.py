@@ -14,7 +14,7 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import pack_known, unpacker
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 
 from .batch import Job
 from .messages import STALLS_MAX
@@ -43,7 +43,7 @@ class StallRecords:
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._node = context.nodes[GROUP]
+        self._node = replica_of(context)
         #: `(origin's process, request number)` -> the request's own `CommandRequest.stalls`, oldest first.
         self._kept: dict[tuple[str, int], dict[str, int]] = {}
         self._node.peers.receive_beacons(QUESTION, self._on_question)
@@ -86,7 +86,7 @@ class StallReports:
     """The origin's side."""
 
     def __init__(self, context: NodeContext) -> None:
-        self._boot, self._node = context.boot, context.nodes[GROUP]
+        self._boot, self._node = context.boot, replica_of(context)
         #: The node to which the requests were last sent.
         self.leader = NO_NODE
         #: Request -> each former leader that has not reported on it, with the term in which it got the request.

@@ -24,7 +24,7 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
 from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import Edit, SettleLarge
 from mufakat_server.services.cache.replicated.results import WriteResult
@@ -63,12 +63,13 @@ Waiting = tuple[Origin, Job]
 class Writer:
     """Create it once the leader has applied the entries of all earlier terms."""
 
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, views: Views, stalls: StallRecords) -> None:
+        self._stalls = stalls
         self._context = context
         self._node = replica_of(context)
         self._log = self._node.leader_log
         self._store = self._node.machine.inner.store
-        self._views = context.parts[Views]
+        self._views = views
         self._long_interpreter = self._views.new_interpreter()
         self._reservations = Reservations(self._node)
         self._unapplied = Unapplied(self._store)
@@ -138,7 +139,9 @@ class Writer:
                 self._reservations.contested.clear()
                 self._review_held()
             if self._long and not is_large_open:
-                self._long_write = LongWrite(self._context, self._reservations, *self._long.popleft())
+                self._long_write = LongWrite(
+                    self._context, self._views, self._stalls, self._reservations, *self._long.popleft()
+                )
                 self._long_write.start(self._long_interpreter, partial(self._on_bug, self._long_write))
                 self._set_gate()
         if self._long_write is not None:
@@ -178,7 +181,7 @@ class Writer:
         batch = Batch(staged, 1 if origin.singles else COMMANDS_MAX)
         cpu_s = self._context.environment.cpu_s()
         data, edits = self._fill(batch, origin, is_large_open)
-        if batch.blocking and (records := self._context.parts[StallRecords]).has_worked(cpu_s):
+        if batch.blocking and (records := self._stalls).has_worked(cpu_s):
             for blocking in batch.blocking:
                 records.on_blocked(origin.boot, *blocking)
         if data is None or len(data) > BATCH_BYTES_MAX:
@@ -191,7 +194,7 @@ class Writer:
                 raise
             self._unapplied.add(Appended(index, origin, batch), edits)
             if only_read := staged.versions.keys() - staged.changes.keys():
-                coherence = self._context.parts[Coherence]
+                coherence = local_cache(self._context).coherence
                 coherence.uses.record(map(coherence.store.row, sorted(only_read)))
             if staged.steps > HEAVY_STEPS:
                 self._log.announce_commit()

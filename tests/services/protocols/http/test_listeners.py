@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import uvloop
 
+from mufakat_server.common.net.listening import OpenPort, listen_to
+from mufakat_server.common.net.ports import CannotListen
 from mufakat_server.common.net.tls import Tls
-from mufakat_server.services.base.node.exit_reasons import CannotListen
-from mufakat_server.services.protocols.http.listeners import OpenPort, listen_to
 from tests.helpers import eventually
 from tests.services.protocols.http.greeters import Greeters
 from tests.tls import Authority

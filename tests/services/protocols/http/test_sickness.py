@@ -12,7 +12,7 @@ ECHO, ECHOED = [[1, "lock.echo", {"text": "a"}]], [[1, 200, {"ok": True, "text":
 
 
 def judge(served: Served, *found: Sickness, now_ms: int = 0) -> None:
-    served.context.verdict.update(found, [Group(NODES, NODES, "node2")], now_ms)
+    served.context.host_state.verdict.update(found, [Group(NODES, NODES, "node2")], now_ms)
 
 
 async def test_only_streams_that_ask_get_notices_also_through_a_relay(monkeypatch):

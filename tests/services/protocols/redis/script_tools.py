@@ -11,4 +11,4 @@ def set_limits(redis, **limits):
     """Changes fields of the `RequestLimits` of all nodes."""
     for context in redis.cluster.hosts.values():
         changed = replace(limits_of(context), **limits)
-        context.parts[LimitsByVersion] = LimitsByVersion(changed, changed)
+        context.services.cache_limits = LimitsByVersion(changed, changed)

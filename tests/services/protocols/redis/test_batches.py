@@ -9,7 +9,7 @@ from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Put
 from mufakat_server.services.cache.replicated.precomputed import Precomputed
 from mufakat_server.services.cache.replicated.tables import kept_replies
-from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
+from mufakat_server.services.protocols.redis.parts import local_redis
 from mufakat_server.services.protocols.redis.writes.messages import CommandRequest
 from tests.helpers import eventually
 from tests.services.protocols.redis.script_tools import COUNT
@@ -184,7 +184,7 @@ async def test_a_small_write_does_not_wait_for_all_large_values(redis):
     before = log.index
 
     requests = [CommandRequest([[b"SET", b"%d" % number, value]]) for number, value in enumerate(values)]
-    await asyncio.gather(*(context.parts[Forwarder].submit(request).answered for request in requests))
+    await asyncio.gather(*(local_redis(context).runners.forwarder.submit(request).answered for request in requests))
 
     assert redis.cluster.machine.store.line("12").version - before <= 2
 

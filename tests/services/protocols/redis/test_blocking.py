@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader
-from mufakat_server.raft.hooks import UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import UNAVAILABLE_TOPIC
 from mufakat_server.services.protocols.redis.client_state import waiters
-from mufakat_server.services.protocols.redis.client_state.subscription_table import SubscriptionTable
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import block, count_blocked, said
 
@@ -147,7 +147,7 @@ async def test_a_client_that_has_left_takes_no_element(redis, client, pipelined,
     await eventually(lambda: not count_blocked(redis), within_s=10)
 
     assert await client.together(("RPUSH", "jobs", "a"), ("LLEN", "jobs")) == [1, 1]
-    await redis.cluster.hosts["node2"].parts[SubscriptionTable].flush()
+    await local_redis(redis.cluster.hosts["node2"]).subscription_table.flush()
     assert redis.cluster.machine.store.subscriptions.tables == {}
 
 

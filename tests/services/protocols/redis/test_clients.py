@@ -3,8 +3,7 @@
 import pytest
 
 from mufakat_server.common.net.connection_usage import Usage
-from mufakat_server.services.protocols.redis.client_state.waiters import Waiters
-from mufakat_server.services.protocols.redis.session import Sessions
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.token_tools import (
     ADMIN,
@@ -55,7 +54,7 @@ async def block(redis, client, *words):
     """Returns the id of the client, once it waits in the command."""
     number = await client("client", "id")
     client.writer.write(said(*words))
-    await eventually(lambda: len(redis.cluster.hosts["node1"].parts[Waiters]))
+    await eventually(lambda: len(local_redis(redis.cluster.hosts["node1"]).waiters))
     return number
 
 
@@ -102,7 +101,7 @@ def test_a_connection_is_idle_since_the_measurement_that_saw_its_last_request():
 )
 async def test_kill_closes_a_blocked_connection_which_then_pops_nothing(redis, client, neighbour, words):
     number = await block(redis, neighbour, "blpop", "jobs", 0)
-    for session in redis.cluster.hosts["node1"].parts[Sessions]:
+    for session in local_redis(redis.cluster.hosts["node1"]).sessions:
         session.connection.usage.opened_s -= 100
 
     reply = await client("client", "kill", *words.format(address=neighbour.address, number=number).split())

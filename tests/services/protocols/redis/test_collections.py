@@ -62,7 +62,9 @@ async def test_hset_of_unchanged_values_counts_as_a_write(client, other, count, 
 @pytest.mark.long
 async def test_a_zadd_of_500_new_members_needs_no_long_run(redis):
     """The set grows through the sizes at which ranges are rewritten, read as a whole, and searched by key."""
-    staged = StagedChanges(redis.cluster.hosts["node1"], {}.get, now_ms=0, interpreter=None, find_script={}.get)
+    staged = StagedChanges(
+        redis.cluster.hosts["node1"], {}.get, now_ms=0, interpreter=None, find_script={}.get, subscribers=None
+    )
     random = Random(1)
     for first in range(0, 10_000, 500):
         words = [word for n in range(first, first + 500) for word in (b"%r" % random.random(), b"member:%d" % n)]
@@ -74,7 +76,9 @@ async def test_a_zadd_of_500_new_members_needs_no_long_run(redis):
 
 @pytest.mark.parametrize(("command", "count"), [(b"LPUSH k a", 600), (b"XADD x * f v", 500), (b"LINDEX k 0", 2000)])
 async def test_small_commands_that_take_over_10_ms_in_total_need_a_long_run(redis, command, count):
-    staged = StagedChanges(redis.cluster.hosts["node1"], {}.get, now_ms=0, interpreter=None, find_script={}.get)
+    staged = StagedChanges(
+        redis.cluster.hosts["node1"], {}.get, now_ms=0, interpreter=None, find_script={}.get, subscribers=None
+    )
     commands = [each.split() for each in (b"LPUSH k a", *[command] * count)]
 
     with pytest.raises(NeedsLongRun):

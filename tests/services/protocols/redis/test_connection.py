@@ -6,7 +6,7 @@ import re
 import pytest
 
 from mufakat_server.raft.errors import Stopping
-from mufakat_server.raft.hooks import ENDED_TOPIC
+from mufakat_server.raft.events import ENDED_TOPIC
 from mufakat_server.services.base.api.errors import REFUSALS
 from mufakat_server.services.protocols.redis.connection import flow_control
 from mufakat_server.services.protocols.redis.resp import parser

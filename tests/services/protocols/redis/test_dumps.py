@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.services.base.replicated.versions import TIMES_SINCE
 from mufakat_server.services.cache.layouts import CONSUMER, STREAM, unpack_consumer
-from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.protocols.redis.rdb.payloads import decode, encode
 from mufakat_server.services.protocols.redis.rdb.primitives import length_bytes
 from mufakat_server.services.protocols.redis.rdb.values import ZERO_ID, Hash, SortedSet, Stream
@@ -57,7 +57,7 @@ async def test_restore_stores_exactly_the_elements_that_commands_would(redis, cl
     keys = [b"small hash", b"hash", b"list", b"set", b"zset", b"stream", b"empty stream"]
     for key in keys:
         assert await client("RESTORE", b"copy of " + key, 0, await client("DUMP", key)) == "OK"
-    line = redis.cluster.hosts["node1"].parts[Coherence].store.line
+    line = local_cache(redis.cluster.hosts["node1"]).coherence.store.line
     for key in map(bytes.decode, keys):
         assert layout(line("copy of " + key).value) == layout(line(key).value)
 

@@ -108,7 +108,9 @@ async def test_the_count_of_full_registers_is_a_64_bit_integer(client, rank):
 async def test_a_small_change_of_a_dense_value_replicates_only_a_page(redis, client):
     await client.together(("PFADD", "p", *names(3000)), ("PFADD", "p", *"abcd"))
     row = redis.cluster.log.nodes[0].machine.inner.store.line_at("p", 0)
-    staged = StagedChanges(redis.cluster.hosts["node1"], {"p": row}.get, now_ms=0, interpreter=None, find_script=None)
+    staged = StagedChanges(
+        redis.cluster.hosts["node1"], {"p": row}.get, now_ms=0, interpreter=None, find_script=None, subscribers=None
+    )
     staged.begin()
 
     assert COMMANDS[b"PFADD"].on_staged(staged, [b"PFADD", b"p", b"new"]) == 1

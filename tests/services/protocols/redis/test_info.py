@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from mufakat_server.services.protocols.redis.monitoring.info_counters import Statistics
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.services.protocols.redis.token_tools import CLIENT, LIMITED, READER, connect_as, require_tokens
 from tests.tiers import REDIS_7_4, needs_redis_7_4
 
@@ -28,7 +28,7 @@ def advance_clock(redis, seconds):
     context = redis.cluster.hosts["node1"]
     now_ms = context.environment.clock_ms() + 1000 * seconds
     context.environment = replace(context.environment, clock_ms=lambda: now_ms)
-    return context.parts[Statistics]
+    return local_redis(context).statistics
 
 
 async def test_the_default_sections_have_the_fields_that_tools_read(client):

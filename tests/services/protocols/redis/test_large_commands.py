@@ -56,7 +56,7 @@ async def test_commands_with_several_chunks_of_elements_reply_like_redis(client,
 
 def slices_of(context, commands):
     """Runs commands without a commit. Returns the CPU seconds between their pauses."""
-    staged = StagedChanges(context, {}.get, now_ms=0, interpreter=None, find_script={}.get)
+    staged = StagedChanges(context, {}.get, now_ms=0, interpreter=None, find_script={}.get, subscribers=None)
     times, slices = [], []
     staged.long_run = SimpleNamespace(pause=lambda: times.append(time.thread_time()))
     # The time of a garbage collection depends on the objects of other tests.

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.protocols.redis.connection.memory_budget import MemoryBudget
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import redis_cluster, said
 
@@ -16,7 +16,7 @@ VALUE = b"x" * 1_000_000
 
 @pytest.fixture
 def budget(redis):
-    budget = redis.cluster.hosts["node1"].parts[MemoryBudget]
+    budget = local_redis(redis.cluster.hosts["node1"]).budget
     budget.bytes_max = 1 << 20
     return budget
 

@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.services.protocols.redis import listener as listener_module
 from mufakat_server.services.protocols.redis.connection import graceful_close
-from mufakat_server.services.protocols.redis.connection.abandoned_commands import AbandonedCommandDetector
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import said
 from tests.tiers import needs_pollrdhup
@@ -133,7 +133,7 @@ async def test_a_client_in_its_handshake_gets_no_error(listener, client, other, 
 
 async def test_blocked_and_new_clients_take_nothing_from_a_stopping_node(redis, listener, client, other):
     client.writer.write(said("BLPOP", "jobs", 0))
-    await eventually(lambda: any(session.waiter for session in listener._sessions))
+    await eventually(lambda: any(session.waiter for session in listener._local.sessions))
 
     leaving = await begin_hand_over(listener)
     await other("RPUSH", "jobs", "a")
@@ -164,7 +164,7 @@ async def test_only_go_redis_connections_without_state_are_closed_to_change_the_
 @needs_pollrdhup
 @pytest.mark.parametrize(("paused_s", "value"), [(0.5, b"old"), (1.5, None)])
 async def test_a_command_that_was_given_up_during_a_pause_does_not_run(redis, listener, client, paused_s, value):
-    detector, now_s = redis.cluster.hosts["node1"].parts[AbandonedCommandDetector], 0
+    detector, now_s = local_redis(redis.cluster.hosts["node1"]).abandoned_commands, 0
     detector._time = lambda: now_s
     detector.tick()
     await client("PING")

@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.cache.request_limits import limits_of
-from mufakat_server.services.protocols.redis.misses import Misses
+from mufakat_server.services.protocols.redis.parts import local_redis
 from mufakat_server.services.protocols.redis.staging.call import RedisCall
 from tests.services.protocols.redis.token_tools import LIMITED, connect_as, require_tokens
 from tests.services.protocols.redis.tools import Refused, said
@@ -96,7 +96,7 @@ async def test_a_stopping_node_answers_the_waiting_reads(redis, replica, client)
 
 async def test_a_task_that_is_cancelled_before_its_start_leaves_no_read_waiting(redis, replica, client):
     context = redis.cluster.hosts["node1"]
-    answered = context.parts[Misses].submit(RedisCall(context, ""), b"k", "k")
+    answered = local_redis(context).runners.misses.submit(RedisCall(context, ""), b"k", "k")
 
     await context.background.stop()
 
@@ -121,4 +121,4 @@ async def test_a_forbidden_key_and_a_long_key_are_rejected(redis, replica):
     assert await client("GET", "own:k") is None
     assert (await client("GET", "other:k")).startswith("NOPERM")
     assert (await (await redis.connect())("GET", "own:k")).startswith("NOAUTH")
-    assert context.parts[Misses].submit(RedisCall(context, ""), long_key, "name") is None
+    assert local_redis(context).runners.misses.submit(RedisCall(context, ""), long_key, "name") is None

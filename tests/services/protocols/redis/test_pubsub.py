@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader, Stopping
-from mufakat_server.raft.hooks import UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import UNAVAILABLE_TOPIC
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.protocols.redis.client_state import subscription_table
-from mufakat_server.services.protocols.redis.client_state.subscription_table import SubscriptionTable
+from mufakat_server.services.protocols.redis.parts import local_redis
 from mufakat_server.services.protocols.redis.pubsub import deliveries
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import said
@@ -71,7 +71,7 @@ async def test_subscribers_of_a_dead_node_are_not_counted(redis, client):
 async def test_a_node_removes_the_subscriptions_of_its_earlier_process(redis, client):
     redis.cluster.log.apply(SetSubscriptions("node2", ((CHANNEL, b"news", 5),)))
 
-    await redis.cluster.hosts["node2"].parts[SubscriptionTable].flush()
+    await local_redis(redis.cluster.hosts["node2"]).subscription_table.flush()
 
     assert await client("PUBSUB", "CHANNELS") == []
 

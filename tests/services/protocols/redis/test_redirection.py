@@ -3,7 +3,7 @@
 import pytest
 
 from mufakat_server.services.protocols.redis.client_state.tracking import CHANGED_BYTES_MAX
-from mufakat_server.services.protocols.redis.session import Sessions
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import Pushed, said
 
@@ -32,7 +32,7 @@ def message(*keys):
 
 
 def sessions(redis):
-    return {each.id: each for each in redis.listeners["node1"].context.parts[Sessions]}
+    return {each.id: each for each in local_redis(redis.listeners["node1"].context).sessions}
 
 
 async def close(redis, target):

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from mufakat_server.services.protocols.redis.parts import local_redis
 from mufakat_server.services.protocols.redis.scripts import lua
 from mufakat_server.services.protocols.redis.staging import long_runs
-from mufakat_server.services.protocols.redis.views import Views
 from tests.services.protocols.redis.script_tools import set_limits
 from tests.services.protocols.redis.tools import Refused
 
@@ -131,7 +131,7 @@ async def test_a_script_is_bounded(client):
 
 def set_stopwatch(redis, stopwatch_s):
     """Replaces the cheap clock of both Lua interpreters of `node1`."""
-    views = redis.cluster.hosts["node1"].parts[Views]
+    views = local_redis(redis.cluster.hosts["node1"]).runners.views
     views.new_interpreter = lambda: lua.Interpreter(1, stopwatch_s)
     views._interpreter = views.new_interpreter()
 

@@ -6,9 +6,8 @@ import time
 import pytest
 
 from mufakat_server.services.base.node import slow_commands
-from mufakat_server.services.base.node.slow_commands import SlowCommands
-from mufakat_server.services.protocols.redis.client_state.waiters import Waiters
 from mufakat_server.services.protocols.redis.monitoring import monitors
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.token_tools import (
     ADMIN,
@@ -25,7 +24,7 @@ from tests.services.protocols.redis.tools import said
 @pytest.fixture
 def slow(redis):
     """The slow log of the first node, set to record every command."""
-    slow = redis.cluster.hosts["node1"].parts[SlowCommands]
+    slow = local_redis(redis.cluster.hosts["node1"]).slow_log
     slow.set_threshold(0)
     return slow
 
@@ -110,7 +109,7 @@ async def test_a_monitor_sees_writes_hits_transactions_and_blocked_commands(redi
     await neighbour("get", "k")
     await neighbour.together(("select", 3), ("set", "k", b'a "b"\\\n\xff'), ("multi",), ("del", "k"), ("exec",))
     neighbour.writer.write(said("blpop", "empty", 0))
-    await eventually(lambda: len(redis.cluster.hosts["node1"].parts[Waiters]))
+    await eventually(lambda: len(local_redis(redis.cluster.hosts["node1"]).waiters))
 
     assert re.fullmatch(rf'\d{{10}}\.\d{{6}} \[0 {neighbour.address}\] "get" "k"', await client.heard())
     assert await shown(client, 1) == ['"select" "3"']

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader
-from mufakat_server.raft.hooks import UNAVAILABLE_TOPIC
+from mufakat_server.raft.events import UNAVAILABLE_TOPIC
 from mufakat_server.services.protocols.redis.client_state import tracking
-from mufakat_server.services.protocols.redis.client_state.tracking import Tracking
 from mufakat_server.services.protocols.redis.commands.server.client_tracking import forget as forget_all
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import Pushed, Refused, said
 
@@ -169,7 +169,7 @@ async def test_a_slow_client_gets_its_invalidations_when_it_reads_again(redis, k
 
 async def test_tracking_off_frees_all_tracking_state(redis, monkeypatch, keeper, other):
     monkeypatch.setattr(tracking, "DROPPED_PER_SLICE_MAX", 2)
-    found = redis.cluster.hosts["node1"].parts[Tracking]
+    found = local_redis(redis.cluster.hosts["node1"]).tracking
     await keeper("MGET", *"abcde")
     assert 5 == len(found._readers)
 

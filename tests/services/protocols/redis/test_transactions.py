@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, Put
 from mufakat_server.services.cache.replicated.tables import removals
-from mufakat_server.services.protocols.redis.client_state.watches import Watches
+from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import Refused, said
 
@@ -48,7 +48,7 @@ async def test_creating_and_removing_a_watched_key_aborts_exec(redis, client, ot
 
     assert (await client.together(*TRANSACTION))[-1] == reply
     assert (await client.together(*TRANSACTION))[-1] == ["OK"]
-    assert redis.cluster.hosts["node1"].parts[Watches]._by_missing_key == {}
+    assert local_redis(redis.cluster.hosts["node1"]).watches._by_missing_key == {}
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,9 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.protocols.redis.client_state.subscription_table import SubscriptionTable
-from mufakat_server.services.protocols.redis.client_state.waiters import Waiters
 from mufakat_server.services.protocols.redis.listener import RedisListener
-from mufakat_server.services.protocols.redis.port import attach
+from mufakat_server.services.protocols.redis.parts import local_redis
+from mufakat_server.services.protocols.redis.runners import CommandRunners
 from tests.helpers import eventually
 from tests.services.cache.tools import NODES
 from tests.services.cluster import Cluster, serving_cluster
@@ -116,8 +115,7 @@ async def redis_cluster(version: int = KNOWN) -> AsyncIterator[RedisCluster]:
         found = RedisCluster(cluster)
         servers = []
         for node, here in cluster.hosts.items():
-            attach(here)
-            listener = found.listeners[node] = RedisListener(here, connections_max=100)
+            listener = found.listeners[node] = RedisListener(here, CommandRunners(here), connections_max=100)
             server = await asyncio.get_running_loop().create_server(listener, "127.0.0.1", 0)
             servers.append(server)
             found.ports[node] = server.sockets[0].getsockname()[1]
@@ -130,7 +128,7 @@ async def redis_cluster(version: int = KNOWN) -> AsyncIterator[RedisCluster]:
 
 
 def count_blocked(redis):
-    return sum(len(host.parts[Waiters]) for host in redis.cluster.hosts.values())
+    return sum(len(local_redis(host).waiters) for host in redis.cluster.hosts.values())
 
 
 async def block(redis, node, *words):
@@ -139,5 +137,5 @@ async def block(redis, node, *words):
     redis.cluster.log.advance(1)
     client.writer.write(said(*words))
     await eventually(lambda: count_blocked(redis) > before, within_s=10)
-    await redis.cluster.hosts[node].parts[SubscriptionTable].flush()
+    await local_redis(redis.cluster.hosts[node]).subscription_table.flush()
     return client

@@ -11,7 +11,7 @@ class Clock:
     def __init__(self, *hosts):
         self.now_ms = NOW_MS
         for host in hosts:
-            host.wall_clock.own_us = lambda: 1000 * self.now_ms
+            host.host_state.wall_clock.own_us = lambda: 1000 * self.now_ms
 
 
 async def sweep(redis):

@@ -41,7 +41,7 @@ async def test_the_id_of_a_message_is_a_uuid(sqs: Sqs) -> None:
     url = await sqs.queue()
     ids = []
     for cluster in ("", "one", "two"):
-        sqs.host.cluster.id = cluster
+        sqs.host.host_state.cluster.id = cluster
         sent = await sqs.send_message(QueueUrl=url, MessageBody="1")
         (message,) = await sqs.received(url)
         assert message["MessageId"] == sent["MessageId"] == str(UUID(sent["MessageId"]))

@@ -10,7 +10,7 @@ from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.protocols.sqs import deliveries
 from mufakat_server.services.queue.local import consuming
-from mufakat_server.services.queue.local.waiting import WaitLists
+from mufakat_server.services.queue.local.parts import local_queues
 from mufakat_server.services.queue.replicated.commands import Dequeue, EnqueueBatch, Receive
 from tests.helpers import eventually
 from tests.services.protocols.sqs.documented.queues import redrive
@@ -87,7 +87,7 @@ async def test_retry_gets_the_messages_of_an_attempt_that_waits_at_the_same_node
     monkeypatch.setattr(consuming, "RECHECK_S", 0.1)
     url = await sqs.fifo_with()
     polls = [asyncio.create_task(sqs.bodies(url, **RETRY, WaitTimeSeconds=20)) for _ in range(2)]
-    await eventually(lambda: sqs.host.parts[WaitLists].waiting == 2 and sqs.node.proposed >= 3)
+    await eventually(lambda: local_queues(sqs.host).wait_lists.waiting == 2 and sqs.node.proposed >= 3)
 
     await sqs.fifo_with("a1")
 

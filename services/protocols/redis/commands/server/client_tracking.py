@@ -6,12 +6,13 @@ from typing import Any
 
 from mufakat_server.services.cache.request_limits import limits_of
 
-from ...client_state.tracking import TrackedClient, Tracking
+from ...client_state.tracking import TrackedClient
+from ...parts import local_redis
 from ...pubsub.tracking_redirect import Redirection
 from ...resp.errors import syntax_error, text_of
 from ...resp.numbers import integer
 from ...resp.replies import OK, RedisError
-from ...session import Session, Sessions
+from ...session import Session
 from ...table import Arguments
 
 #: Maximum number of `BCAST` prefixes per client.
@@ -41,7 +42,7 @@ def track(session: Session, arguments: Arguments) -> Any:
         # The empty prefix covers the keys of whichever token the client has when a key changes.
         prefixes = prefixes or [b""]
     tracked.token_prefixes = session.call.key_prefixes
-    context.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
+    local_redis(context).tracking.begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
     tracked.choice, tracked.skips_own = choice, b"NOLOOP" in flags
     session.tracked = tracked
     _redirect(session, tracked, target)
@@ -79,7 +80,7 @@ def forget(session: Session) -> None:
 
 def _end(session: Session) -> None:
     if session.tracked is not None:
-        session.call.context.parts[Tracking].end(session.tracked)
+        session.tracking.end(session.tracked)
         session.tracked = None
 
 
@@ -110,7 +111,7 @@ def _options(session: Session, words: Arguments) -> tuple[set[bytes], list[bytes
 
 def _target(session: Session, client_id: int) -> Session:
     """Returns the client with this id. It must have the same token, because invalidations reveal key names."""
-    sessions = session.call.context.parts[Sessions]
+    sessions = local_redis(session.call.context).sessions
     for each in sessions:
         if each.id == client_id and each.call.token == session.call.token:
             return each

@@ -8,10 +8,11 @@ from mufakat_server.common.settings.parsers import join_address
 from mufakat_server.services.base.node.slow_commands import may_see
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
 
+from ...parts import local_redis
 from ...resp.errors import Unblocked, check_subcommand, help_of, misused_subcommand, syntax_error, text_of
 from ...resp.numbers import at_least, check_option_count, choice, integer
 from ...resp.replies import OK, RedisError
-from ...session import Session, Sessions
+from ...session import Session
 from ...table import Arguments, connection
 from .client_tracking import TRACKING_SUBCOMMANDS, redirection
 
@@ -78,7 +79,7 @@ def client(session: Session, arguments: Arguments) -> Any:
 
 def _visible(session: Session, *filters: Filter) -> list[Session]:
     """A killed connection stays in `Sessions` until its command has ended, but it no longer counts."""
-    sessions = session.call.context.parts[Sessions]
+    sessions = local_redis(session.call.context).sessions
     found = [each for each in sessions if not each.is_ending and may_see(session.call.token, each.call.token)]
     return [each for each in found if all(matches(each) for matches in filters)]
 

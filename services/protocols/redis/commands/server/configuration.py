@@ -13,8 +13,8 @@ from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.cache.request_limits import limits_of
 
-from ...monitoring.info_counters import Statistics
 from ...notifications.key_events import flags_of, text_of_flags
+from ...parts import local_redis
 from ...resp.errors import check_subcommand, help_of, syntax_error, text_of
 from ...resp.glob_patterns import glob
 from ...resp.replies import OK, RedisError
@@ -88,7 +88,7 @@ def _is_admin(session: Session) -> bool:
 
 
 def _slow_log(session: Session) -> SlowCommands:
-    slow = session.call.context.parts[SlowCommands]
+    slow = session.slow_log
     return slow
 
 
@@ -119,7 +119,7 @@ _PARAMETERS = {
     "notify-keyspace-events": Parameter(
         lambda session: text_of_flags(_store(session).key_events), flags_of, _set_key_events
     ),
-    "maxclients": Parameter(lambda session: session.call.context.parts[Statistics].clients_max),
+    "maxclients": Parameter(lambda session: local_redis(session.call.context).statistics.clients_max),
     "maxmemory": Parameter(lambda session: _store(session).limits.in_force["bytes_max"]),
     "maxmemory-policy": Parameter(lambda session: _store(session).policy.name, _policy, _set_policy),
     "slowlog-log-slower-than": Parameter(
@@ -155,7 +155,7 @@ def config(session: Session, arguments: Arguments) -> Any:
         # Older releases reply `OK` to every role, so other clients get no error.
         if _is_admin(session):
             with session.administering(arguments):
-                session.call.context.parts[Statistics].reset()
+                local_redis(session.call.context).statistics.reset()
         return OK
     if subcommand == b"HELP":
         return help_of("CONFIG", _CONFIG_SUBCOMMANDS)

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any
 
-from ...pubsub.channels import Channels
+from ...parts import local_redis
 from ...resp.errors import check_subcommand, help_of
 from ...resp.numbers import at_least, database_of, integer
 from ...resp.replies import OK, REDIS_VERSION, RedisError
@@ -43,7 +43,7 @@ def quit_now(session: Session, arguments: Arguments) -> Any:
 
 @connection("reset", 1, right="public")
 def reset(session: Session, arguments: Arguments) -> Any:
-    session.call.context.parts[Channels].leave(session)
+    local_redis(session.call.context).channels.leave(session)
     forget(session)
     session.reset()
     return "RESET"

@@ -2,8 +2,6 @@
 
 from typing import Any
 
-from mufakat_server.services.base.node.slow_commands import SlowCommands
-
 from ...monitoring.monitors import MONITORS_MAX
 from ...resp.errors import check_subcommand, help_of, misused_subcommand
 from ...resp.numbers import at_least
@@ -17,7 +15,7 @@ _SLOWLOG = {b"GET": -2, b"HELP": 2, b"LEN": 2, b"RESET": 2}
 @connection("slowlog", -2)
 def slowlog(session: Session, arguments: Arguments) -> Any:
     check_subcommand(arguments, _SLOWLOG)
-    slow = session.call.context.parts[SlowCommands]
+    slow = session.slow_log
     subcommand = arguments[1].upper()
     if subcommand == b"HELP":
         return help_of("SLOWLOG", _SLOWLOG)

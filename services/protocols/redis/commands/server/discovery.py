@@ -3,6 +3,7 @@
 from typing import Any
 
 from ...failover.sentinel import Sentinel, run_id
+from ...parts import local_redis
 from ...resp.replies import RedisError, Unavailable
 from ...session import Session
 from ...table import Arguments, connection
@@ -14,7 +15,7 @@ REPLICA_SUFFIX = b"mufakat-replica"
 
 @connection("sentinel", -2, is_allowed_in_multi=False)
 async def ask_sentinel(session: Session, arguments: Arguments) -> Any:
-    sentinel = session.call.context.parts[Sentinel]
+    sentinel = local_redis(session.call.context).sentinel
     await sentinel.availability.is_complete.wait()
     sentinel.look()
     reply = _sentinel_reply(sentinel, session, arguments)
@@ -54,7 +55,7 @@ def _sentinel_reply(sentinel: Sentinel, session: Session, arguments: Arguments) 
 
 @connection("role", 1)
 def role(session: Session, arguments: Arguments) -> Any:
-    sentinel = session.call.context.parts[Sentinel]
+    sentinel = local_redis(session.call.context).sentinel
     offset = session.call.node().applied_index()
     if is_master_for(session):
         return [b"master", offset, []]
@@ -66,7 +67,7 @@ def role(session: Session, arguments: Arguments) -> Any:
 
 def is_master_for(session: Session) -> bool:
     """Returns whether this node reports the role `master` to the client. The role does not restrict any command."""
-    return session.call.context.parts[Sentinel].serves() and not session.name.endswith(REPLICA_SUFFIX)
+    return local_redis(session.call.context).sentinel.serves() and not session.name.endswith(REPLICA_SUFFIX)
 
 
 def replication_of(session: Session) -> dict[str, Any]:

@@ -14,13 +14,13 @@ from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.store import LineStore
 
-from ...client_state.waiters import Waiters
 from ...failover.sentinel import run_id
 from ...monitoring.info_counters import Statistics
+from ...parts import local_redis
 from ...resp.errors import help_of
 from ...resp.numbers import integer, options
 from ...resp.replies import REDIS_VERSION
-from ...session import Session, Sessions
+from ...session import Session
 from ...staging.changes import StagedChanges
 from ...table import Arguments, connection, data
 from ..keyspace import NameRanges, count_keys, ranges_of, scan_page
@@ -42,7 +42,7 @@ def _store(session: Session) -> LineStore:
 
 
 def _statistics(session: Session) -> Statistics:
-    statistics = session.call.context.parts[Statistics]
+    statistics = local_redis(session.call.context).statistics
     return statistics
 
 
@@ -58,18 +58,18 @@ def _server(session: Session) -> Fields:
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": sys.maxsize.bit_length() + 1,
         "process_id": os.getpid(),
-        "server_time_usec": context.wall_clock.now_us(),
+        "server_time_usec": context.host_state.wall_clock.now_us(),
         "uptime_in_seconds": uptime_s,
         "uptime_in_days": uptime_s // 86_400,
     }
 
 
 def _clients(session: Session) -> Fields:
-    parts = session.call.context.parts
-    sessions = parts[Sessions]
+    local = local_redis(session.call.context)
+    sessions = local.sessions
     return {
         "connected_clients": len(sessions),
-        "blocked_clients": len(parts[Waiters]),
+        "blocked_clients": len(local.waiters),
         "maxclients": _statistics(session).clients_max,
         "tracking_clients": len([each for each in sessions if each.tracked is not None]),
         "pubsub_clients": len([each for each in sessions if each.subscriptions]),

@@ -37,7 +37,7 @@ from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.protocols.http.routes import CONTEXT
 from mufakat_server.services.protocols.http.stream import stream
 from mufakat_server.services.protocols.http.stream.frames import EVENT_STATUS, ID_MAX, SOCKET_ID
-from mufakat_server.services.queue.local.waiting import WaitLists
+from mufakat_server.services.queue.local.parts import local_queues
 from tests.declared_errors import BY_STREAM
 from tests.helpers import eventually, serving
 from tests.services.node_in_process import node_app, ready
@@ -242,7 +242,7 @@ def left(context: NodeContext, tasks: int) -> dict[str, float]:
         metrics.cache_watching,
     )
     found = {gauge.name: sum(gauge.rows().values()) for gauge in gauges}
-    found["consumers"] = context.parts[WaitLists].waiting
+    found["consumers"] = local_queues(context).wait_lists.waiting
     found["tasks"] = max(0, len(asyncio.all_tasks()) - tasks)
     return {name: number for name, number in found.items() if number}
 

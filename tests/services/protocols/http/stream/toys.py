@@ -58,14 +58,14 @@ class Toys:
 @toys.answers("lock.echo", post("/lock/echo"), example={"text": "a"})
 async def echo(call: Call, body: EchoBody) -> Echoed:
     """Echoes the text immediately."""
-    call.undo = lambda: call.context.parts[Toys].taken_back.append(body.text)
+    call.undo = lambda: call.context.services.lock.taken_back.append(body.text)
     return Echoed(text=body.text)
 
 
 @toys.answers("lock.wait", post("/lock/wait"), example={"text": "a"})
 async def wait(call: Call, body: EchoBody) -> Echoed:
     """Echoes the text after the test sets the `open` event."""
-    toy = call.context.parts[Toys]
+    toy = call.context.services.lock
     toy.waiting += 1
     try:
         await toy.open.wait()
@@ -86,7 +86,7 @@ async def fail(call: Call, body: Nothing) -> Answer:
 @toys.events("lock.numbers", get("/lock/numbers"), of={"number": Number}, example={"count": 3}, refuses=["stopping"])
 async def numbers(call: Call, body: WatchBody) -> AsyncIterator[list[Event]]:
     """Emits numbers as events, ten at a time."""
-    toy = call.context.parts[Toys]
+    toy = call.context.services.lock
     toy.waiting += 1
     try:
         for first in range(0, body.count, 10):
@@ -100,7 +100,7 @@ class Served:
 
     def __init__(self, client: TestClient, context: NodeContext) -> None:
         self.client = client
-        self.toys: Toys = context.parts[Toys]
+        self.toys: Toys = context.services.lock
         self.context = context
 
     async def connect(self, **options: Any) -> ClientWebSocketResponse:
@@ -118,6 +118,6 @@ async def toy_node(**settings: str) -> AsyncIterator[Served]:
     context = NodeContext(
         settings=load_settings({}, {"groups": "lock", **settings}), metrics=Metrics(), boot="b", nodes={}
     )
-    context.parts[Toys] = Toys()
+    context.services.lock = Toys()
     async with serving(application(context, Table([*toys]))) as client:
         yield Served(client, context)

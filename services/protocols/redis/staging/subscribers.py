@@ -6,23 +6,17 @@ ignored.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
-from mufakat_server.raft.hooks import RESTORED_TOPIC
-from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.replica import Replica
-from mufakat_server.services.cache.replica import replica_of
-from mufakat_server.services.cache.replicated.commands import SetSubscriptions
-from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SUBSCRIPTIONS_TOPIC
+from mufakat_server.raft.events import RESTORED_TOPIC
+from mufakat_server.services.cache.replica import CacheReplica
+from mufakat_server.services.cache.replicated.commands import SUBSCRIPTIONS_TOPIC, SetSubscriptions
+from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN
 
 from ..resp.glob_patterns import PatternIndex
 
-if TYPE_CHECKING:
-    from mufakat_server.services.cache.replicated.machine import CacheMachine
-
 
 class Subscribers:
-    def __init__(self, node: Replica["CacheMachine"]) -> None:
+    def __init__(self, node: CacheReplica) -> None:
         self._node = node
         #: The patterns of all nodes.
         self._patterns = PatternIndex()
@@ -63,9 +57,3 @@ class Subscribers:
         for table in self._pattern_tables():
             for pattern in table:
                 self._patterns.add(pattern)
-
-
-def subscribers_of(context: NodeContext) -> Subscribers:
-    if Subscribers not in context.parts:
-        context.parts[Subscribers] = Subscribers(replica_of(context))
-    return context.parts[Subscribers]

@@ -1,0 +1,35 @@
+"""Defines `Condition`, the facts outside the Raft core that decide whether a replica can serve."""
+
+from dataclasses import dataclass, field
+
+from ..errors import DiskStuck, RaftError, StorageFailed
+from ..storage.disk_limits import DiskLimits
+
+DISK_FULL = "this node's disk is full; use another node, or free some space"
+
+
+@dataclass(slots=True)
+class Condition:
+    """All parts of a replica may read these fields. `RaftNode` sets each field that names no other owner."""
+
+    #: False while the disk is empty and the group has not admitted this node. The core gets no input then.
+    admitted: bool = True
+    #: The reason why this node was rejected or is not admitted yet; otherwise empty. `Joining` sets it.
+    admission_problem: str = ""
+    #: True after a start, until the state machine has the snapshot and the entries from the disk. `Loading` sets it.
+    is_loading: bool = False
+    #: True once the state has everything that the group had committed at this node's start. `StartupRead` sets it.
+    is_current: bool = False
+    #: True while the node lacks disk space for its log, and while a write waits for that space.
+    is_disk_full: bool = False
+    disk_limits: DiskLimits = field(default_factory=DiskLimits)
+    #: The verdict of sickness while this node's disk is stuck; otherwise empty.
+    stuck_reason: str = ""
+    #: The error for new requests after the replica has closed; None while it accepts requests.
+    closed: RaftError | None = None
+
+    def disk_error(self) -> StorageFailed:
+        """Returns the error for a request to a node whose disk is full or stuck."""
+        if self.is_disk_full:
+            return StorageFailed(DISK_FULL)
+        return DiskStuck(f"node {self.stuck_reason}; use another node")
