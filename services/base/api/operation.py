@@ -127,6 +127,8 @@ class Operation:
     kind: Kind
     #: The struct with the fields of the request body or the query.
     body: type[Struct]
+    #: True if the body has the field `wait`: the seconds for which the request may stay open.
+    has_wait: bool
     #: `answers` has the possible response structs. A streaming operation has `events` instead: event name -> struct.
     answers: tuple[type, ...]
     events: Mapping[str, type[Struct]]
@@ -258,6 +260,7 @@ class Operations:
                 names=names,
                 kind=kind,
                 body=hints["body"],
+                has_wait="wait" in getattr(hints["body"], "__struct_fields__", ()),
                 answers=_members(hints["return"]) if kind is Kind.ANSWER else (),
                 events=MappingProxyType(dict(events)),
                 media_types=tuple(media_types),

@@ -17,7 +17,7 @@ from .._client_base import ClientBase, Holder, send_from_thread
 from .._clock import now_s
 from .._connection.calls import RETRY_PAUSE_SECONDS, WAIT_SECONDS_MIN, Calls
 from .._system_threads import original, start_thread
-from ..errors import MufakatError, Refused
+from ..errors import MufakatError, Overloaded, Refused
 
 #: Duration of a *fill lease*, the right to compute a missing value, unless it is renewed or the caller gives `lease`.
 LEASE_SECONDS = 30.0
@@ -88,15 +88,31 @@ class Renewal(Holder):
         while self in _running and not calls.nodes.is_closed and (left_s := self._until_s - now_s()) > 0:
             wait = OPEN_SECONDS if left_s > LEASE_SECONDS else left_s
             after_s = max(min(left_s, LEASE_SECONDS) - wait, WAIT_SECONDS_MIN)
-            body = {**self._fields, "wait": wait, "lease_ttl": after_s}
             try:
-                if not (await calls.ask("cache.renew", body, changes=False, wait=wait))["ok"]:
+                if not await self._request(calls, wait, after_s):
                     break
             except Refused:
                 break
             except MufakatError:
                 await asyncio.sleep(RETRY_PAUSE_SECONDS)
         self.end()
+
+    async def _request(self, calls: Calls, wait: float, after_s: float) -> bool:
+        """Extends the lease to `wait + after_s` from now. Returns False if the lease has ended."""
+        body = {**self._fields, "wait": wait, "lease_ttl": after_s}
+        try:
+            answer = await calls.ask("cache.renew", body, changes=False, wait=wait, final=("overloaded", "quota"))
+        except Overloaded:
+            # There is no room for another waiting request, but an ordinary one also keeps the lease.
+            left_s = min(self._until_s - now_s(), LEASE_SECONDS)
+            if self not in _running or left_s < WAIT_SECONDS_MIN:
+                return False
+            answer = await calls.ask("cache.renew", {**self._fields, "lease_ttl": left_s}, changes=False)
+            # A closing client waits for this task. It polls, because another thread may call `end`.
+            until_s = now_s() + left_s / 3
+            while self in _running and now_s() < until_s:  # noqa: ASYNC110
+                await asyncio.sleep(RETRY_PAUSE_SECONDS)
+        return bool(answer["ok"])
 
 
 def _stand_in(renewals: list[Renewal]) -> None:

@@ -8,8 +8,9 @@ HTTP has no pings. During a long request, the link requests `/health` to tell a 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+import logging
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from io import BytesIO
 from typing import Any, NamedTuple
@@ -40,6 +41,7 @@ from .link import (
     call_undo,
     deliveries_in,
     timeout_ms,
+    too_many_waiting,
     why,
 )
 
@@ -72,15 +74,40 @@ GET_OPERATIONS = frozenset({
     "cache.slowlog", "lock.watch", "admin.payload_check",
 })  # fmt: skip
 
+_POLLS_ADVICE = "allow WebSockets, or raise the limit of open files"
 _json = msgspec.json
 _MOVED = "the subscription moves to another node"
 
+logger: logging.Logger = logging.getLogger("mufakat")
 
-class Sessions(NamedTuple):
+
+class Sessions:
     """The connection pools for requests that a node answers at once, and for requests that wait."""
 
-    quick: ClientSession
-    polling: ClientSession
+    def __init__(self, quick: ClientSession, polling: ClientSession) -> None:
+        self.quick = quick
+        self.polling = polling
+        #: The size of the pool `polling`, or 0 if it is unlimited.
+        self.polls_max: int = polling.connector.limit if polling.connector else 0
+        #: Number of requests that have a connection of that pool, or wait for one.
+        self._polls = 0
+        self._has_warned = False
+
+    @property
+    def is_full(self) -> bool:
+        return 0 < self.polls_max <= self._polls
+
+    @contextmanager
+    def counting_poll(self) -> Iterator[None]:
+        if self.is_full and not self._has_warned:
+            self._has_warned = True
+            warning = "more than %d requests wait over plain HTTP (`http_waiting_max`), so some are delayed: %s"
+            logger.warning(warning, self.polls_max, _POLLS_ADVICE)
+        self._polls += 1
+        try:
+            yield
+        finally:
+            self._polls -= 1
 
 
 class Health(NamedTuple):
@@ -138,11 +165,10 @@ class HttpLink:
         wait: float = 0.0,
     ) -> Answer:
         """See `WebSocketLink.ask`."""
+        ask = self._poll if wait else self._ask
         if undo is None:
-            return await self._ask(operation, body, key, seconds, wait)
-        asking = asyncio.create_task(
-            self._ask(operation, body, key, seconds, wait), name=f"mufakat calls {operation}"
-        )
+            return await ask(operation, body, key, seconds, wait)
+        asking = asyncio.create_task(ask(operation, body, key, seconds, wait), name=f"mufakat calls {operation}")
         try:
             # Unlike `asyncio.shield` in Python 3.14, this does not log a later failure of the task.
             await asyncio.wait([asking])
@@ -151,6 +177,15 @@ class HttpLink:
             asking.add_done_callback(partial(call_undo, undo))
             raise
         return asking.result()
+
+    async def _poll(
+        self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, wait: float
+    ) -> Answer:
+        if operation == "cache.renew" and self._sessions.is_full:
+            # Other requests can wait for a connection, but the lease would expire meanwhile.
+            return too_many_waiting("http_waiting_max", self._sessions.polls_max, _POLLS_ADVICE)
+        with self._sessions.counting_poll():
+            return await self._ask(operation, body, key, seconds, wait)
 
     async def _ask(
         self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, wait: float
@@ -263,11 +298,12 @@ class HttpLink:
         self, events: HttpEvents, operation: str, body: Mapping[str, Any]
     ) -> AsyncIterator[dict[str, Any]]:
         try:
-            async with self.request(operation, body, {}, waits=True) as response:
-                if response.status != 200:
-                    raise Ended(Answer(response.status, self._read(await response.read())))
-                async for event in _server_sent(response, partial(self.note_health, is_sick=True)):
-                    yield event
+            with self._sessions.counting_poll():
+                async with self.request(operation, body, {}, waits=True) as response:
+                    if response.status != 200:
+                        raise Ended(Answer(response.status, self._read(await response.read())))
+                    async for event in _server_sent(response, partial(self.note_health, is_sick=True)):
+                        yield event
         except (OSError, ClientError, TimeoutError, ValueError, msgspec.DecodeError) as error:
             raise NodeLost(f"{self.address}: {why(error)}") from error
         raise NodeLost(f"{self.address} closed the connection")

@@ -138,6 +138,12 @@ class Events:
             self._waiting.set_result(None)
 
 
+def too_many_waiting(limit: str, value: int, advice: str) -> Answer:
+    """Returns the rejection of a waiting request that a link does not send. It is retried like a node's 429."""
+    detail = f"This client already has {value} waiting requests (`{limit}`); {advice}. The request was not executed."
+    return Answer(429, {"ok": False, "reason": "overloaded", "detail": detail, "limit": limit, "limit_value": value})
+
+
 def timeout_ms(seconds: float) -> int:
     """Converts a timeout to the value that is sent to the node."""
     ms = 1000 * seconds

@@ -96,8 +96,8 @@ class Nodes:
         self._trust = trust
         self._on_lost = on_lost
         self._session: ClientSession | None = None
-        #: A second pool for plain HTTP, so that renewals and acks never wait for a connection behind long polls.
-        self._polling: ClientSession | None = None
+        #: Plain HTTP has a second pool, so that renewals and acks never wait for a connection behind long polls.
+        self._http: Sessions | None = None
         #: The current node of each group.
         self._chosen: dict[str, Node] = {}
         self._finding: dict[str, asyncio.Task[Link]] = {}
@@ -198,7 +198,8 @@ class Nodes:
         if tasks:
             await asyncio.wait(tasks)
         await asyncio.gather(*(node.link.close() for node in self._nodes.values() if node.link is not None))
-        sessions, self._session, self._polling = (self._session, self._polling), None, None
+        sessions = self._session, None if self._http is None else self._http.polling
+        self._session = self._http = None
         for session in filter(None, sessions):
             await session.close()
 
@@ -346,9 +347,8 @@ class Nodes:
                 on_health=on_health,
             )
         except NoWebSocket:
-            self._polling = self._polling or open_polling_session(self._trust)
-            sessions = Sessions(session, self._polling)
-            return await open_http(sessions, address, self._headers, self._parse_float, on_health)
+            self._http = self._http or Sessions(session, open_polling_session(self._trust))
+            return await open_http(self._http, address, self._headers, self._parse_float, on_health)
         except WSServerHandshakeError as error:
             reason = "unauthenticated" if error.status == 401 else "forbidden"
             raise Refused(_HANDSHAKE[error.status], reason=reason) from None

@@ -57,6 +57,7 @@ class Subscription:
 
         Raises:
             Unavailable: the subscription was not established within the call timeout, or the client was closed.
+            Overloaded: a limit left no room for the subscription within the call timeout.
             MufakatError: the cluster rejected the subscription.
         """
         loop = asyncio.get_running_loop()
@@ -75,7 +76,9 @@ class Subscription:
             except (NodeLost, Unreachable, Ended) as trouble:
                 is_moving = self._events is not None and self._events.is_moving
                 tried = None if is_moving else self._classify(trouble)
-            if self._events is not None and loop.time() - self._subscribed_s >= BEGUN_SECONDS:
+            # A busy node or client may take long for a rejection. That must not look like a working subscription.
+            is_rejected = tried is not None and tried.error.facts.get("limit") == "stream_waiting_max"
+            if self._events is not None and not is_rejected and loop.time() - self._subscribed_s >= BEGUN_SECONDS:
                 self._has_begun = True
                 self._outage.end()
             self._link = self._events = None

@@ -48,6 +48,7 @@ from .link import (
     Unreachable,
     call_undo,
     timeout_ms,
+    too_many_waiting,
     why,
 )
 
@@ -77,6 +78,9 @@ SOCKET_ID = 0
 LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
 #: A read below this size is written at once if no other request is pending. That saves the writing task.
 LONE_BYTES = 512
+#: An older node has one limit for all requests of a stream. Waiting requests may use this percentage of it, so that
+#: acknowledgements, renewals and releases always have room.
+WAITING_PERCENT_MAX = 99
 
 _decode = msgspec.json.Decoder(Frame).decode
 
@@ -124,6 +128,11 @@ class WebSocketLink:
         self._sends_timeouts = "timeout_ms" in greeting["limits"]
         #: False for an older node, which cannot say whether it has connections to spare.
         self.reports_crowding: bool = "crowded" in greeting
+        shared_max = 0 if "waiting" in greeting["limits"] else int(greeting["limits"].get("requests", 0))
+        #: Maximum number of subscriptions and requests with a `wait`. 0 if the node limits them itself.
+        self._waiting_max = shared_max * WAITING_PERCENT_MAX // 100
+        #: Number of pending requests with a `wait`.
+        self._waits = 0
         self.peer: Any = socket.get_extra_info("peername")
         self.tls: Any = socket.get_extra_info("sslcontext")
         self._loop = asyncio.get_running_loop()
@@ -185,6 +194,8 @@ class WebSocketLink:
         """
         if self._lost is not None:
             raise NodeLost(str(self._lost))
+        if wait and self._waiting_max and (rejection := self._reject_waiting()):
+            return rejection
         number = self._last_id = self._last_id + 1
         options: dict[str, Any] = {} if key is None else {"idempotency_key": key}
         if self._sends_timeouts:
@@ -197,6 +208,8 @@ class WebSocketLink:
         # After a timeout, undo only a request without an idempotency key. With a key, the caller retries and is given
         # the result of this attempt, so the attempt must not be undone.
         self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
+        if wait:
+            self._waits += 1
         try:
             if len(self._pending) == 1 and operation == "cache.get" and not self._writing and len(data) < LONE_BYTES:
                 self._watch_silence()
@@ -211,13 +224,20 @@ class WebSocketLink:
             else:
                 answer.add_done_callback(partial(call_undo, undo))
             raise
+        finally:
+            if wait:
+                self._waits -= 1
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> WebSocketEvents:
         """Starts a subscription. The node may send `credit` events before it needs more credit. Raises `NodeLost`."""
         if self._lost is not None:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
-        events = self._events[number] = WebSocketEvents(self, number, operation, on_late)
+        events = WebSocketEvents(self, number, operation, on_late)
+        if self._waiting_max and (rejection := self._reject_waiting()):
+            events.on_end(Ended(rejection))
+            return events
+        self._events[number] = events
         options = {"credit": credit, "timeout_ms": TIMEOUT_MS_MAX} if self._sends_timeouts else {"credit": credit}
         self._send(number, encode((number, operation, body, options)))
         return events
@@ -240,6 +260,12 @@ class WebSocketLink:
 
     async def wait_closed(self, seconds: float) -> None:
         await asyncio.wait({self._reading}, timeout=seconds)
+
+    def _reject_waiting(self) -> Answer | None:
+        """Returns a rejection if an older node has no room for another waiting request."""
+        if self._waits + len(self._events) < self._waiting_max:
+            return None
+        return too_many_waiting("stream_waiting_max", self._waiting_max, "use another client, or upgrade the nodes")
 
     def _cancel(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
         """Cancels a request and passes its response to `undo`. `crossed` is that response, if it is already here."""

@@ -34,6 +34,7 @@ from .intake import ENVELOPE_BYTES_MAX
 from .outbox import UNREAD_BYTES_MAX
 from .relay import Hop, Relays
 from .stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
+from .waiting import WAITING_MAX
 
 PATH = "/stream"
 #: A browser may pass its token by offering it as a WebSocket subprotocol. The browser then requires the server to
@@ -44,7 +45,7 @@ SUBPROTOCOL = "mufakat"
 class StreamLimits(Struct):
     """The limits of one stream."""
 
-    #: Maximum number of requests in progress.
+    #: Maximum number of requests in progress, without the waiting ones.
     requests: int
     #: Maximum size of a frame from the client.
     frame_bytes: int
@@ -54,6 +55,8 @@ class StreamLimits(Struct):
     timeout_ms: int
     #: Maximum size of a frame whose only request is one of the `LARGE_OPERATIONS` of the cache.
     cache_frame_bytes: int
+    #: Maximum number of waiting requests of each operation. A node without this field counts them in `requests`.
+    waiting: int
 
 
 class Greeting(Struct):
@@ -97,6 +100,7 @@ class Streams:
             unread_bytes=UNREAD_BYTES_MAX,
             timeout_ms=settings.request_timeout_limit_ms,
             cache_frame_bytes=body_bytes_of(settings) + ENVELOPE_BYTES_MAX,
+            waiting=WAITING_MAX,
         )
         context.metrics.mufakat_streams.watch(lambda: [((), len(self._streams))])
 

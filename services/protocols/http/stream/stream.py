@@ -19,7 +19,7 @@ from time import perf_counter
 from typing import Annotated, Any
 
 from aiohttp import WSCloseCode, WSMsgType, hdrs, web
-from msgspec import Meta, Struct
+from msgspec import DecodeError, Meta, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.json import encode
@@ -58,8 +58,9 @@ from .frames import (
 )
 from .intake import Intake
 from .outbox import Credit, Outbox
+from .waiting import WaitingRequests, decode_wait
 
-#: Maximum number of requests in progress on one stream.
+#: Maximum number of requests in progress on one stream. Waiting requests have their own limit.
 REQUESTS_MAX = 10_000
 #: How long a stopping node waits for the requests in progress on its streams.
 LEAVE_SECONDS_MAX = 2.0
@@ -134,6 +135,7 @@ class Stream:
         self._quotas: dict[str, ClientQuota] = {}
         self._loop = asyncio.get_running_loop()
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._waiting = WaitingRequests()
         #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
         #: The streaming requests, by request id.
@@ -304,14 +306,26 @@ class Stream:
             if asked.operation.startswith("$"):
                 self._handle_control(asked)
                 return
-            if len(self._tasks) >= REQUESTS_MAX:
-                detail = f"This stream already has {REQUESTS_MAX} requests in progress; wait for some responses."
-                raise refused("overloaded", f"{detail} The request was not executed.")
             operation = self._find(asked.operation, self)
+            if operation.at_once is not None and self._answer_at_once(asked, operation, operation.at_once, is_alone):
+                return
+            try:
+                waits = operation.kind is Kind.EVENTS or (operation.has_wait and decode_wait(asked.body).wait)
+            except (DecodeError, RecursionError):
+                # The request's task reports the invalid body.
+                waits = False
+            if waits:
+                self._waiting.add(asked.id, operation.name)
+                # Otherwise the body would keep its whole frame in memory during the wait.
+                asked.body = asked.body.copy()
+            elif len(self._tasks) - len(self._waiting.operations) >= REQUESTS_MAX:
+                detail = (
+                    f"This stream already has {REQUESTS_MAX} requests in progress (`stream_requests_max`); "
+                    "wait for some responses. The request was not executed."
+                )
+                raise refused("overloaded", detail, limit="stream_requests_max", limit_value=REQUESTS_MAX)
         except ApiError as error:
             self._outbox.send(encode_error(asked.id, error))
-            return
-        if operation.at_once is not None and self._answer_at_once(asked, operation, operation.at_once, is_alone):
             return
         work = self._execute
         if operation.kind is Kind.EVENTS:
@@ -397,8 +411,10 @@ class Stream:
             status, encoded = refusal.status, encode_error(asked.id, refusal)
         finally:
             del self._tasks[asked.id]
+            if has_waited := asked.id in self._waiting.operations:
+                self._waiting.remove(asked.id)
         if encoded:
-            self._outbox.send(encoded, call.undo)
+            self._outbox.send(encoded, call.undo, has_waited=has_waited)
         self._count(operation, status, perf_counter() - began, is_declined=is_declined)
 
     def _count(self, operation: Operation, status: int, seconds: float, *, is_declined: bool) -> None:
@@ -435,7 +451,7 @@ class Stream:
                         if not await credit.take():
                             raise refused("stopping")
                         payload = {"event": event.name, "position": event.position, "data": event.data}
-                        self._outbox.send(encode_response(asked.id, EVENT_STATUS, payload))
+                        self._outbox.send(encode_response(asked.id, EVENT_STATUS, payload), has_waited=True)
                     await self._outbox.wait_capacity()
             return {"ok": True}
         finally:

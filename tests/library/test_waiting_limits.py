@@ -1,0 +1,161 @@
+"""Tests that a client's waiting requests never block its acknowledgements, renewals and releases.
+
+The cluster is simulated, so a sleep only advances the virtual time.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
+from contextlib import asynccontextmanager
+from random import Random
+from typing import Any
+
+import pytest
+
+import mufakat
+from mufakat._caching.renewing import LEASE_SECONDS
+from mufakat._connection import nodes, subscription
+from mufakat._connection.sessions import open_session
+from mufakat._connection.websocket import NoWebSocket
+from mufakat.testing import simulated_cluster
+from mufakat_server.services.protocols.http.stream import route, stream, waiting
+
+LIMIT = 4
+WAIT_SECONDS = 200
+
+
+def waits(operation: str, **body: Any) -> Callable[[mufakat.Client], Awaitable[Any]]:
+    return lambda client: client.ask(operation, {**body, "wait": WAIT_SECONDS}, wait=WAIT_SECONDS)
+
+
+async def read_all(events: Any) -> None:
+    async for _ in events:
+        pass
+
+
+KINDS: dict[str, Callable[[mufakat.Client], Any]] = {
+    "queue.consume": lambda client: read_all(client.queue("idle").consume()),
+    "lock.watch": lambda client: read_all(client.lock("taken").watch()),
+    "cache.watch": lambda client: read_all(client.cache().watch("idle")),
+    "queue.deq": waits("queue.deq", queue="idle"),
+    "queue.pop": waits("queue.pop", queue="idle"),
+    "lock.acquire": lambda client: client.lock("taken", wait=None).acquire(),
+    "lock.acquire_many": lambda client: client.locks("taken", "free", wait=None).acquire(),
+    "cache.get": waits("cache.get", key="filling"),
+    "cache.read": waits("cache.read", key="filling"),
+}
+
+
+@pytest.fixture(params=["stream", "older node"])
+def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
+    """Runs a story with two clients, at a node with small limits."""
+    monkeypatch.setattr(stream, "REQUESTS_MAX", LIMIT)
+    monkeypatch.setattr(waiting, "WAITING_MAX", LIMIT)
+    if request.param == "older node":
+        greeting = route.Streams._greeting
+
+        def older_greeting(*arguments: Any) -> Any:
+            older = greeting(*arguments)
+            older.limits = {"requests": LIMIT, "frame_bytes": older.limits.frame_bytes}
+            return older
+
+        def add(self: Any, id: int, operation: str) -> None:
+            """Leaves the request among the ordinary ones."""
+
+        monkeypatch.setattr(route.Streams, "_greeting", older_greeting)
+        monkeypatch.setattr(waiting.WaitingRequests, "add", add)
+    elif request.param == "http":
+
+        async def reject(*arguments: Any, **options: Any) -> None:
+            raise NoWebSocket
+
+        monkeypatch.setattr(nodes, "open_websocket", reject)
+        monkeypatch.setattr(nodes, "open_polling_session", lambda trust: open_session(trust, LIMIT))
+
+    async def with_clients(story: Callable[..., Awaitable[None]]) -> None:
+        async with mufakat.connect(cluster.addresses) as client, mufakat.connect(cluster.addresses) as other:
+            await other.ask("lock.acquire", {"key": "taken", "client_id": "other", "ttl": WAIT_SECONDS})
+            await other.ask("cache.get", {"key": "filling", "lease_ttl": WAIT_SECONDS})
+            await story(client, other)
+
+    with simulated_cluster(1) as cluster:
+        yield lambda story: cluster.run(with_clients(story))
+
+
+@asynccontextmanager
+async def in_background(calls: Iterable[Coroutine[Any, Any, Any]]) -> AsyncIterator[list[asyncio.Task[Any]]]:
+    tasks = [*map(asyncio.create_task, calls)]
+    try:
+        yield tasks
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@pytest.mark.parametrize("run", ["stream", "older node", "http"], indirect=True)
+@pytest.mark.parametrize("seed", range(len(KINDS)))
+def test_a_slow_job_keeps_its_message_lock_and_fill_lease(run, seed):
+    """One kind of request exceeds the limit alone, and the seed adds others."""
+    random = Random(seed)
+    kinds = [[*KINDS][seed]] * (LIMIT + 1) + random.choices([*KINDS], k=random.randrange(2 * LIMIT))
+    random.shuffle(kinds)
+
+    async def story(client, other):
+        await other.queue("jobs").send("invoice")
+        message = await client.queue("jobs").take()
+        held = await client.lock("billing", ttl=15).acquire()
+        computed = []
+
+        async def compute(key):
+            computed.append(await asyncio.sleep(2 * LEASE_SECONDS))
+            return "sum"
+
+        async with in_background(KINDS[kind](client) for kind in kinds) as tasks:
+            await client.cache().get_or_set("report", compute, ttl=600)
+            assert not held.lost and not message.lost
+            await message.ack()
+            await held.release()
+
+            assert all(isinstance(task.exception(), mufakat.Overloaded) for task in tasks if task.done())
+            stats = await other.queue("jobs").stats()
+            assert (stats["ready"], stats["in_flight"]) == (0, 0)
+            assert (len(computed), await other.cache().get("report")) == (1, "sum")
+            await other.lock("billing", wait=0).acquire()
+
+    run(story)
+
+
+@pytest.mark.parametrize("begun_seconds", [subscription.BEGUN_SECONDS, 0], ids=["prompt", "late"])
+@pytest.mark.parametrize("kind", ["queue.consume", "lock.watch", "cache.watch"])
+def test_a_rejected_subscription_raises_an_error_that_names_the_limit(run, kind, begun_seconds, monkeypatch):
+    monkeypatch.setattr(subscription, "BEGUN_SECONDS", begun_seconds)
+
+    async def story(client, other):
+        async with in_background(KINDS[kind](client) for _ in range(LIMIT + 1)) as tasks:
+            with pytest.raises(mufakat.Overloaded, match="stream_waiting_max"):
+                await next(asyncio.as_completed(tasks, timeout=60))
+
+    run(story)
+
+
+def test_a_burst_beyond_the_limit_is_only_slowed(run):
+    async def story(client, other):
+        async def work():
+            async with client.lock("busy", wait=60):
+                await client.queue("done").send(1)
+
+        await asyncio.gather(*(work() for _ in range(5 * LIMIT)))
+
+        assert (await other.queue("done").stats())["ready"] == 5 * LIMIT
+
+    run(story)
+
+
+@pytest.mark.parametrize("run", ["http"], indirect=True)
+def test_a_full_pool_of_connections_is_reported_once(run, caplog):
+    async def story(client, other):
+        await asyncio.gather(*(client.queue("idle").take(wait=0.5) for _ in range(2 * LIMIT)))
+
+    run(story)
+
+    assert caplog.text.count("http_waiting_max") == 1
