@@ -7,10 +7,9 @@ from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from operator import attrgetter
 
-from ..core.quorum import quorum_size
 from ..core.types import Configuration, NodeId
 from .figures import RECURRING_LOSSES, Figures, Level, link_losses
-from .verdict import HEADROOM
+from .verdict import HEADROOM, majority_delay_ms
 
 #: A member is not worse off if its latency rises by at most this factor, plus the resolution of the measurements.
 SLOWER_MAX, RESOLUTION_MS = 1.15, 1
@@ -52,7 +51,8 @@ class Forecast:
         The load makes any leader look slower than a follower. So `leader` must be slower than `before_ms`, the
         latencies under the sick node before the transfer. If `leader` is paused and the sick node could get more
         processor time, that is enough. Otherwise the delays of busy event loops are ignored, and the sick node must
-        still be faster if all its links were as slow as its link to `leader`.
+        still be faster if all its links were as slow as its link to `leader`. That assumption is dropped if
+        the messages of `leader` back up, because the bottleneck may then be its own connection.
         """
         if leader not in self._figures or self._cut_off(self._sick, leader):
             return False
@@ -63,7 +63,9 @@ class Forecast:
         if is_paused and (own.cpu_available_ms or inf) >= HEADROOM * (other.cpu_available_ms or other.cpu_ms):
             return _is_slower(self._latencies_ms(leader, _median), before_ms)
         after_ms = self._latencies_ms(leader, lambda each: min(each.median, each.usual))
-        loaded_ms = self._latencies_ms(self._sick, _median, own.round_trips[leader].median)
+        loaded_ms = self._latencies_ms(
+            self._sick, _median, 0 if other.is_saturated else own.round_trips[leader].median
+        )
         return _is_slower(after_ms, before_ms) and _is_slower(after_ms, loaded_ms)
 
     def _cut_off(self, leader: NodeId, rival: NodeId, missed_seconds_max: int = 0) -> list[NodeId]:
@@ -84,11 +86,11 @@ class Forecast:
         links = {name: each.round_trips.get(leader) for name, each in self._figures.items()}
         links_ms = {name: max(delay(each), link_ms_min) if each else inf for name, each in links.items()}
         links_ms[leader] = 0
-        stored_ms = sorted(
+        stored_ms = (
             links_ms[name] + delay(self._figures[name].disk or Level()) if name in links_ms else inf
             for name in self._voters
         )
-        commit_ms = stored_ms[quorum_size(len(self._voters)) - 1]
+        commit_ms = majority_delay_ms(stored_ms, self._voters)
         return {name: ms + commit_ms for name, ms in links_ms.items() if name != self._sick}
 
 

@@ -5,6 +5,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import combinations
 from math import inf
 from operator import attrgetter
@@ -68,16 +69,17 @@ def _write_ms(figures: Figures) -> int:
     return max(figures.write_age_ms, (figures.disk or Level()).worst)
 
 
+def majority_delay_ms(delays_ms: Iterable[float], voters: Collection[NodeId]) -> float:
+    """Returns the delay within which a majority of the voters lies, or infinity if too few delays are known."""
+    return next(iter(sorted(delays_ms)[quorum_size(len(voters)) - 1 :]), inf)
+
+
 def _delays(
     group: Group, node: NodeId, own: Figures, peers: Mapping[NodeId, Figures]
 ) -> Iterator[tuple[Cause, float, float]]:
     """Yields each delay of `node`, and the same delay of the best majority without it. Unknown ones are infinite."""
-    quorum = quorum_size(len(group.voters))
+    of_majority = partial(majority_delay_ms, voters=group.voters)
     everyone = {**peers, node: own}
-
-    def of_majority(delays_ms: Iterable[float]) -> float:
-        """Returns the delay within which a majority lies, or infinity if too few delays are known."""
-        return next(iter(sorted(delays_ms)[quorum - 1 :]), inf)
 
     def links(of: NodeId, value: Callable[[Level], float]) -> dict[NodeId, float]:
         """Each end of a link sees mostly the delays of its incoming messages, so the higher value counts."""

@@ -1,7 +1,9 @@
-"""Applies the conditions of a plan to a world. They last until the end of the run."""
+"""Applies the conditions of a plan to a world. They last until the end of the run, so a later one never eases
+them."""
 
 from collections import Counter
 from dataclasses import dataclass
+from math import inf
 from random import Random
 
 from mufakat_server.common.system.cpu_pressure import SchedulerCounts
@@ -53,10 +55,10 @@ class Conditions:
                     link.delay_us = (link.delay_us[0] + 475 * size, link.delay_us[1] + 525 * size)
             case "lossy network":
                 for link in links:
-                    link.loss_permille = size
+                    link.loss_permille = max(size, link.loss_permille)
             case "narrow network":
                 for link in links:
-                    link.bytes_per_s = 1000 * size
+                    link.bytes_per_s = min(1000 * size, link.bytes_per_s or inf)
             case "flapping network":
                 up_us = 1_000_000 * self._random.choice(UP_S)
                 if condition.scope == ALL and self._random.random() < 0.4:
@@ -68,16 +70,16 @@ class Conditions:
                 self._change_cuts(directions if size == 2 else directions[self._random.randrange(2) :: 2], 1)
             case "slow disk":
                 for node in nodes:
-                    node.disk.delay_s = (0.0008 * size, 0.0012 * size)
+                    node.disk.delay_s = max((0.0008 * size, 0.0012 * size), node.disk.delay_s)
             case "hung disk":
                 nodes[0].disk.hang()
             case "shared processor":
                 for node in nodes:
-                    self._processor(node.name).neighbours = size
+                    self._processor(node.name).neighbours += size
             case "CPU limit":
                 for node in nodes:
                     self._processor(node.name)
-                    node.cpu_limit_ms = size
+                    node.cpu_limit_ms = min(size, node.cpu_limit_ms or inf)
 
     # Links
 
