@@ -73,7 +73,8 @@ class LeaderLog(Protocol):
         """Tells all peers at once when the entries that are now in the log commit."""
 
     def set_gate(self, must_wait: Callable[[bytes], bool] | None) -> None:
-        """Holds back the proposals for which `must_wait` is true, until `review_held`. Others pass them."""
+        """Holds back the proposals for which `must_wait` is true, until `review_held`. Other proposals overtake the
+        held ones."""
 
     def is_review_due(self) -> bool:
         """Returns True if a held proposal has waited too long."""
@@ -116,7 +117,7 @@ class LeaderReplica(RaftReplica[StateMachineT], Protocol[StateMachineT]):
     def remove_turn_hook(self, hook: Callable[[int], None]) -> None: ...
 
     def hurry_pulse(self, due_ms: int) -> None:
-        """Makes the first turn from `due_ms` on a pulse."""
+        """Runs the next pulse early, in the first turn at or after `due_ms`."""
 
     def wake(self) -> None:
         """Requests a turn."""

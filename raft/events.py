@@ -20,7 +20,8 @@ class Topic(str, Generic[Body]):
 
 
 class Events(Protocol):
-    """The type of a plain list of events. A class with its own `append` would add a Python call to each event."""
+    """A list of `(topic, body)` pairs. At run time it is a plain list, because a class with its own `append` would
+    add a Python call to each event."""
 
     def append(self, event: tuple[Topic[Body], Body], /) -> None: ...
     def __getitem__(self, position: int, /) -> tuple[Topic[Any], Any]: ...

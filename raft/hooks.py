@@ -1,4 +1,4 @@
-"""Defines the callbacks that a replica gets when it is created. `raft.replica` has the opposite direction."""
+"""Defines the callbacks through which a replica calls its service. The replica gets them when it is created."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -35,7 +35,7 @@ from .host_state import HostState
 from .node.availability import watch_availability
 from .node.node import RaftNode
 from .reporting.observers import link_observers, watch_links
-from .state_machine import StateMachineT
+from .state_machine import FIRST_VERSION, StateMachineT
 from .storage import CorruptStorage, UnknownFormat, open_storage
 from .storage.cluster import check_cluster, save_cluster_id
 from .storage.disk_queue import DiskQueue
@@ -52,15 +52,14 @@ PEER_SHUTDOWN_TIMEOUT_S = 0.1
 
 
 class Host(Generic[StateMachineT]):
-    """Create the host inside a running event loop. A closed host cannot start again.
+    """Runs one replica of each group. Create the host inside a running event loop, and use it only once.
 
     Args:
         settings: the node's id, the addresses of the cluster, the data directory, timeouts and limits.
         groups: the groups by name. A group's name is also the name of its folder in the data directory.
+        options: clocks, files, metrics and certificates. The defaults use the real system, without TLS.
+        state: the object for the facts about the cluster, if the application needs it before the host exists.
     """
-
-    #: `open` creates the links, because they need the cluster id from the disk.
-    _peers: Peers
 
     def __init__(
         self,
@@ -74,6 +73,8 @@ class Host(Generic[StateMachineT]):
         self._environment = environment = self._options.environment
         self._data_dir = Path(settings.data_dir)
         self._nodes: dict[str, RaftNode[StateMachineT]] = {}
+        #: `open` creates the links, because they need the cluster id from the disk.
+        self._peers: Peers | None = None
         self._monitor: Monitor | None = None
         #: Closes the connections that `start` has opened, in reverse order.
         self._connections = AsyncExitStack()
@@ -81,8 +82,7 @@ class Host(Generic[StateMachineT]):
         #: The replicas by group, and the operator's access to them. `open` fills both tables.
         self.replicas: Mapping[str, FullReplica[StateMachineT]] = self._nodes
         self.admins: dict[str, Administration] = {}
-        #: The background tasks, to which the application may add its own. `tasks.failed` completes after a fatal
-        #: error, such as a failed disk write. The application must then close the host.
+        #: The background tasks, to which the application may add its own. An exception of a task is fatal.
         self.tasks = Tasks()
 
     async def __aenter__(self) -> Self:
@@ -97,7 +97,7 @@ class Host(Generic[StateMachineT]):
     async def __aexit__(self, *_: object) -> None:
         """Raises the fatal error if there was one."""
         await self.close()
-        if self.tasks.failed.done() and not self.tasks.failed.cancelled():
+        if self.tasks.failed.done():
             raise self.tasks.failed.result()
 
     async def open(self) -> None:
@@ -107,20 +107,21 @@ class Host(Generic[StateMachineT]):
             WrongCluster: the settings and the data directory have different cluster ids.
             StorageError, OSError: the data directory is in use, or cannot be read.
         """
+        assert self._peers is None, "a host opens only once"
         settings, state, files = self._settings, self.state, self._environment.files
         id, kept = await asyncio.to_thread(check_cluster, self._data_dir, settings.cluster_id, files=files)
         state.cluster = ClusterId(id, is_kept=bool(kept), keep=partial(save_cluster_id, self._data_dir, files=files))
-        self._peers = self._create_peers()
+        peers = self._peers = self._create_peers()
         for name, group in self._groups.items():
             try:
-                node = self._nodes[name] = await self._open_group(name, group)
+                node = self._nodes[name] = await self._open_group(name, group, peers)
             except (CorruptStorage, UnknownFormat) as error:
                 if group.on_damaged is None:
                     raise
                 group.on_damaged(self._data_dir / name, error)
             else:
                 self.admins[name] = Administration(node)
-                self._peers.identity.incarnations[name] = node.incarnation
+                peers.identity.incarnations[name] = node.incarnation
         # Save the cluster id only after locking the groups' directories. The locks prove that no other node uses
         # them.
         await state.cluster.maybe_keep()
@@ -130,16 +131,17 @@ class Host(Generic[StateMachineT]):
     async def start(self) -> None:
         """Lets the replicas take part in their groups. Returns before their first turn. Raises CannotListen."""
         peers, tasks = self._peers, self.tasks
-        await self._listen()
+        assert peers is not None, "call `open` first"
+        await self._listen(peers)
         if self._nodes:
-            self._monitor = self._create_monitor()
+            self._monitor = self._create_monitor(peers)
         join_client = JoinClient(peers.identity, peers.tls, peers.partition)
         self._connections.push_async_callback(join_client.close)
         peers.start()
         self._connections.push_async_callback(peers.close)
         for name, node in self._nodes.items():
             node.start()
-            tasks.start(f"admission to {name}", self._create_joining(node, join_client).run())
+            tasks.start(f"admission to {name}", self._create_joining(node, peers, join_client).run())
             if (on_start := self._groups[name].on_start) is not None:
                 on_start(node, tasks)
             tasks.start(f"availability of {name}", watch_availability(node))
@@ -147,6 +149,13 @@ class Host(Generic[StateMachineT]):
             looking = detect_duplicate_id(peers.identity, peers.tls, self._on_duplicate_id)
             tasks.start("look for a duplicate node id", looking)
         tasks.start("keep the cluster's id", self.state.cluster.keep_learned())
+
+    async def wait_failed(self) -> BaseException:
+        """Waits for a fatal error, such as a failed disk write, and returns it. The caller must then close the
+        host."""
+        # A direct await would pass a cancellation on to the future, which could then record no error.
+        await asyncio.wait([self.tasks.failed])
+        return self.tasks.failed.result()
 
     async def stop(self) -> None:
         """Stops the replicas, so that all waiting requests get a response. This step can be repeated safely."""
@@ -185,7 +194,9 @@ class Host(Generic[StateMachineT]):
         state.partition, state.peer_refusals = peers.partition, peers.refusals
         return peers
 
-    async def _open_group(self, name: str, group: GroupSettings[StateMachineT]) -> RaftNode[StateMachineT]:
+    async def _open_group(
+        self, name: str, group: GroupSettings[StateMachineT], peers: Peers
+    ) -> RaftNode[StateMachineT]:
         """Reads a group's log, and returns its replica. The replica rebuilds its state only after it starts.
 
         Raises:
@@ -200,6 +211,7 @@ class Host(Generic[StateMachineT]):
         try:
             stored = StoredGroup(directory, recovered)
             machine = group.machine(stored)
+            assert machine.known in (FIRST_VERSION, self._options.known), "`HostOptions.known` must match"
             admission = load_admission(directory, recovered, files=files, random=random)
             if group.check is not None:
                 await group.check(stored)
@@ -216,7 +228,7 @@ class Host(Generic[StateMachineT]):
                 storage=storage,
                 disk=disk,
                 recovered=recovered,
-                transport=HttpTransport(name, self._peers),
+                transport=HttpTransport(name, peers),
                 clock_ms=environment.clock_ms,
                 timing=self._timing(name),
                 attach=group.attach or _attach_nothing,
@@ -249,10 +261,10 @@ class Host(Generic[StateMachineT]):
     def _on_duplicate_id(self, problem: str) -> None:
         self.state.duplicate_id_problem = problem
 
-    async def _listen(self) -> None:
+    async def _listen(self, peers: Peers) -> None:
         """Opens the peer port. A node without a cluster secret has no peers, and opens no port."""
         settings, options = self._settings, self._options
-        app = PeerListener(self._nodes, self._peers, *settings.cluster_secrets.values()).application()
+        app = PeerListener(self._nodes, peers, *settings.cluster_secrets.values()).application()
         # One IP address may use all connections, because peers may share a machine.
         limits = Limits(connections_max=options.connections_max, connections_per_address_max=options.connections_max)
         runner = counted_runner(app, "peers", limits, options.metrics, shutdown_timeout=PEER_SHUTDOWN_TIMEOUT_S)
@@ -268,10 +280,10 @@ class Host(Generic[StateMachineT]):
                 is_plain_served=settings.tls_optional,
             )
 
-    def _create_monitor(self) -> Monitor:
+    def _create_monitor(self, peers: Peers) -> Monitor:
         environment = self._environment
         return Monitor(
-            self._peers,
+            peers,
             self.state.verdict,
             self.state.wall_clock,
             margin_ms=self._settings.sick_delay_ms,
@@ -281,7 +293,7 @@ class Host(Generic[StateMachineT]):
             ),
         )
 
-    def _create_joining(self, node: RaftNode, client: JoinClient) -> Joining:
+    def _create_joining(self, node: RaftNode, peers: Peers, client: JoinClient) -> Joining:
         return Joining(
             join_settings(self._settings, node.group, has_shared_folder=bool(self.state.shared_cluster_id)),
             group=node.group,
@@ -294,8 +306,8 @@ class Host(Generic[StateMachineT]):
             directory=self._data_dir / node.group,
             files=self._environment.files,
             ask=partial(client.ask, node.group),
-            knows_group_ids=self._peers.knows_group_ids,
-            announce=partial(self._peers.announce, node.group),
+            knows_group_ids=peers.knows_group_ids,
+            announce=partial(peers.announce, node.group),
             wall_us=self._environment.wall_us,
             random=self._environment.random,
         )

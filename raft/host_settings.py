@@ -38,7 +38,7 @@ class StoredGroup(NamedTuple):
 
 
 class ReadLeases(NamedTuple):
-    """The `lease_ms`, `short_lease_ms` and `lease_drift_percent` of `CoreConfig`."""
+    """The durations of a group's read leases, and the share of a lease by which two clocks may drift apart."""
 
     long_ms: int
     short_ms: int
@@ -65,6 +65,7 @@ class GroupSettings(Generic[StateMachineT]):
     on_damaged: Callable[[Path, CorruptStorage | UnknownFormat], None] | None = None
     #: Called with an entry that was slow to apply, and with its duration in seconds.
     on_slow_entry: Callable[[Entry, float], None] | None = None
+    #: With read leases, `attach` must return hooks that have `withheld`.
     leases: ReadLeases = NO_LEASES
 
 
@@ -98,8 +99,8 @@ class HostOptions:
 
     environment: HostEnvironment = field(default_factory=HostEnvironment)
     metrics: Metrics = field(default_factory=Metrics)
-    #: The highest log version that the application supports. Peers also choose their messages by this number, so the
-    #: default is the lowest one that allows all messages.
+    #: The `known` of the state machines, if they have log versions. A node sends health reports only to peers that
+    #: announce at least the default.
     known: int = BEACONS_SINCE
     #: The certificates of the peer port and of the links, or None for plain connections.
     tls: Tls | None = None
@@ -130,7 +131,7 @@ def node_config(settings: Settings, group: str, leases: ReadLeases = NO_LEASES) 
             short_lease_ms=leases.short_ms,
             lease_drift_percent=leases.drift_percent,
             lease_margin_ms_min=max(unnoticed_jump_ms(settings.heartbeat_ms), long_margin_ms),
-            # The requests in flight must suffice until the follower knows that its disk is stuck, and rejects its
+            # A follower with a stuck disk must keep getting entries until it has its verdict, and rejects its
             # clients.
             inflight_awaited_max=3 * STUCK_MS // settings.heartbeat_ms,
             # The node raises this limit when the interval between snapshots grows (`raft.snapshots.interval`).

@@ -31,7 +31,7 @@ class HostState:
         self.wall_clock = WallClock(environment.wall_us, environment.steady_ms)
         #: Cuts this node off from its peers on request. None until the host is open.
         self.partition: Partition | None = None
-        #: Returns the reason for each peer to which the secret or TLS prevents a connection.
+        #: Returns the peers that a wrong secret or TLS keeps disconnected, each with the reason.
         self.peer_refusals: Callable[[], dict[NodeId, str]] = dict
 
     @property

@@ -1,10 +1,10 @@
 """Defines `RaftReplica`, the interface through which a service uses its Raft group on this node.
 
-`raft.capabilities` extends the interface for services that need more. `raft.events` and `raft.hooks` have the
-opposite direction. Operators' requests go through `raft.administration`.
+`raft.capabilities` extends the interface for services that need more. The replica calls its service through
+`raft.events` and `raft.hooks`. Operators' requests go through `raft.administration`.
 
-A replica works in *turns*, which never await. Its role, term, lease and state change only between two awaits of the
-caller. So put no await between reading one of them and acting on it.
+A replica works in *turns*, which never await. Its role, term, lease and state change only while the caller
+awaits. So put no await between reading one of them and acting on it.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine

@@ -89,7 +89,7 @@ class StateMachine(ABC):
 
     @abstractmethod
     def apply(self, context: ApplyContext, command: bytes) -> Any:
-        """Executes a committed command and returns its result. Deadlines up to `context.time_ms` are handled first.
+        """Executes a committed command and returns its result. A machine with deadlines must first call `advance`.
         An exception stops the node, so raise only for a command that no release of this software accepts."""
 
     @abstractmethod
@@ -100,8 +100,9 @@ class StateMachine(ABC):
 
     @abstractmethod
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replaces the whole state with the output of `snapshot`. This method runs on a thread. Unless `drop` keeps
-        the readers away, build the new state first, and then replace the old state with one assignment."""
+        """Replaces the whole state with the output of `snapshot`. This method runs on a thread. With the default
+        `drop`, requests may read meanwhile. So build the new state first, and then replace the old state with one
+        assignment."""
 
     def advance(self, context: ApplyContext) -> None:  # noqa: B027 - a machine without deadlines does nothing
         """Advances cluster time to `context.time_ms`, and handles the expirations and deliveries that are due."""
@@ -116,9 +117,11 @@ class StateMachine(ABC):
         return None
 
     def drop(self) -> list[object]:
-        """Gives up the state before a `restore`, and returns its root objects for the caller to free. Until the
-        restore ends, the versions keep their values, `payloads` is None, and other reads raise StateDropped.
-        By default, the machine keeps the old state, so a restore needs memory for both states."""
+        """Called before a `restore`. The default keeps the old state, so a restore needs memory for both states.
+
+        A large machine gives up its state instead, and returns the root objects for the caller to free. Until the
+        restore ends, the versions then keep their values, `payloads` is None, and other reads raise StateDropped.
+        """
         return []
 
     def begin_version0(self) -> None:

@@ -145,7 +145,7 @@ class Joining:
             new_incarnation=partial(new_incarnation, random),
         )
         # The values that were last written to the files.
-        self._saved_incarnation, self._saved_joining = core.admission.incarnation, self._core.admission.joining
+        self._saved_incarnation, self._saved_joining = core.admission.incarnation, core.admission.joining
         self._saved_group_id = ""
         self._saved_members: dict[NodeId, str] = {}
 
@@ -232,7 +232,7 @@ class Joining:
     async def _save_copies(self) -> None:
         """Copies the identity and the members from the log to their files. The group works without these copies."""
         core = self._core
-        group_id = core.admission.group_id or reported_group_id(core)
+        group_id = reported_group_id(core)
         try:
             # The file also shows that the log has had entries, so it must not be durable before them.
             if group_id != self._saved_group_id and is_group_id(group_id) and core.log.durable_index:

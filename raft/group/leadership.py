@@ -59,8 +59,8 @@ class Leadership:
             await _wait_until(lambda: core.state.role is not Role.LEADER, give_up)
 
     async def transfer(self, to: NodeId) -> tuple[NodeId, NodeId]:
-        """Makes `to` the leader. If `to` is `NO_NODE`, the leader chooses its successor. Returns the old and new
-        leader.
+        """Makes `to` the leader. If `to` is `NO_NODE`, the leader chooses its successor. Returns the
+        old and the new leader.
 
         The leader accepts no writes during a transfer, so a failed transfer is not repeated.
 
@@ -69,21 +69,17 @@ class Leadership:
             OutcomeUnknown: the leader has not replied.
             RaftError: there is no leader, or this node is closed.
         """
-        core, time = self._core, asyncio.get_running_loop().time
-        if self._core.id not in core.configuration.members or not self._condition.admitted:
-            raise TransferFailed(f"{self._core.id} is not a member of `{self._config.group}`; ask another node")
+        core, condition, time = self._core, self._condition, asyncio.get_running_loop().time
+        if core.id not in core.configuration.members or not condition.admitted:
+            raise TransferFailed(f"{core.id} is not a member of `{self._config.group}`; ask another node")
         await _wait_until(
-            lambda: bool(core.state.leader or self._condition.closed), time() + self._config.leader_wait_ms / 1000
+            lambda: bool(core.state.leader or condition.closed), time() + self._config.leader_wait_ms / 1000
         )
         leader = core.state.leader
-        if self._condition.closed is not None or leader == NO_NODE:
-            raise self._condition.closed or self._why_no_leader()
+        if condition.closed is not None or leader == NO_NODE:
+            raise condition.closed or self._why_no_leader()
         try:
-            reply = (
-                self.start_transfer(to)
-                if leader == self._core.id
-                else await self._transport.start_transfer(leader, to)
-            )
+            reply = self.start_transfer(to) if leader == core.id else await self._transport.start_transfer(leader, to)
         except (ConnectionError, TimeoutError) as error:
             raise OutcomeUnknown(
                 f"the leader {leader} did not reply; it is unreachable, or its release is too old for this request"
@@ -93,11 +89,9 @@ class Leadership:
         if reply.successor == leader:
             return leader, leader
         give_up = time() + TRANSFER_TIMEOUTS_MAX * core.timeouts.max_ms / 1000
-        await _wait_until(
-            lambda: core.state.leader not in (NO_NODE, leader) or self._condition.closed is not None, give_up
-        )
+        await _wait_until(lambda: core.state.leader not in (NO_NODE, leader) or condition.closed is not None, give_up)
         elected = core.state.leader
-        if elected == NO_NODE or self._condition.closed is not None:
+        if elected == NO_NODE or condition.closed is not None:
             raise OutcomeUnknown(
                 f"the transfer to {reply.successor} has begun, but this node has not seen its result"
             )
@@ -111,11 +105,11 @@ class Leadership:
         """Starts a requested transfer if this node is the leader."""
         core = self._core
         if core.state.role is not Role.LEADER:
-            return TransferReply(refusal=f"{self._core.id} has just lost the leadership; try again")
+            return TransferReply(refusal=f"{core.id} has just lost the leadership; try again")
         if pending := core.transfer.to:
             is_same = to in (NO_NODE, pending)
             return TransferReply(pending, "" if is_same else f"a transfer to {pending} is in progress; try again")
-        if to == self._core.id:
+        if to == core.id:
             return TransferReply(to)
         voters = core.configuration.voters
         if to and to not in voters:
@@ -124,7 +118,7 @@ class Leadership:
             )
         alive = self.responsive_successors()
         if to and to not in alive:
-            return TransferReply(refusal=f"{to} does not respond to the leader {self._core.id}; choose another node")
+            return TransferReply(refusal=f"{to} does not respond to the leader {core.id}; choose another node")
         if not alive:
             return TransferReply(refusal=f"no other voter of `{self._config.group}` responds; start or add one")
         successor = to or alive[0]
@@ -147,8 +141,7 @@ class Leadership:
         ]
 
     def _successors(self) -> list[NodeId]:
-        """Returns the connected voters, by their health, their match index and their last reply. The best is
-        first."""
+        """Returns the connected voters, best first: by their health, their match index and their last reply."""
         connected, silence_ms = self._reach.connected_peers(), self._reach.silence_ms
         progress, avoided = self._core.progress, self._core.avoided
         voters = [peer for peer in self._core.configuration.voters if peer in connected and peer in progress]

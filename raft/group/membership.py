@@ -133,7 +133,7 @@ class Membership:
                     self._versions.check(change.member, known)
                 # Check before the leadership transfer, so that a rejected change has no side effects.
                 voter_liveness.check_removal(core, wanted, after_ms=asked_ms)
-                if change.action == REMOVE and change.member == self._core.id and not handed_over:
+                if change.action == REMOVE and change.member == core.id and not handed_over:
                     handed_over = True
                     await self._leadership.hand_over(HANDOVER_SECONDS_MAX)
                     continue

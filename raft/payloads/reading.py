@@ -199,12 +199,9 @@ class PayloadReader:
 
     def maybe_restore(self) -> None:
         """Starts an attempt to restore the damaged payloads, unless there are none or an attempt was recent."""
+        is_idle = self._restoring is None or self._restoring.done()
         # While the log is replayed, the state still has messages that later entries remove.
-        if (
-            self.files.damaged
-            and not self._condition.is_loading
-            and (self._restoring is None or self._restoring.done())
-        ):
+        if self.files.damaged and not self._condition.is_loading and is_idle:
             self._restoring = self._tasks.start("restore payloads", self._restore_and_pause())
 
     async def _restore_and_pause(self) -> None:

@@ -98,7 +98,7 @@ class StatusReporter:
         self._started_ms = core.now_ms
 
     def status(self, now_ms: int, stalls: int) -> NodeStatus:
-        group_id = self._core.admission.group_id or reported_group_id(self._core)
+        group_id = reported_group_id(self._core)
         core, payloads = self._core.status(), self._snapshotter.reader
         return NodeStatus(
             **asdict(core),

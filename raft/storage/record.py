@@ -275,7 +275,7 @@ def encode_meta(meta: SnapshotMeta) -> bytes:
 
 def _encode_text(text: str) -> bytes:
     encoded = text.encode()
-    assert len(encoded) <= TEXT_BYTES_MAX, f"{len(encoded)} bytes of id, address, incarnation or identity"
+    assert len(encoded) <= TEXT_BYTES_MAX, f"{len(encoded)} bytes of id, address, incarnation or life"
     return bytes((len(encoded),)) + encoded
 
 

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from mufakat_server.services.protocols.http import listeners
+from mufakat_server.common.net import listening
 from mufakat_server.services.server import groups as server_groups
 from tests.monitoring.actions import call, leader_first, post, repeating, restart, stop
 from tests.monitoring.recording import alert, recorded, recording_of
@@ -289,7 +289,7 @@ def test_backup_is_overdue_until_one_node_knows_of_a_new_one():
 def test_certificate_enters_its_last_two_weeks(tmp_path, monkeypatch):
     """The clock of `promtool` starts in 1970."""
     # The simulated network has no TLS, so the node loads its certificate and then listens without it.
-    monkeypatch.setattr(listeners, "TlsSite", lambda runner, host, port, tls, **_: web.TCPSite(runner, host, port))
+    monkeypatch.setattr(listening, "TlsSite", lambda runner, host, port, tls, **_: web.TCPSite(runner, host, port))
     start = datetime.fromtimestamp(0, UTC)
     files = Authority(tmp_path).issue("n1", not_before=start, not_after=start + timedelta(days=14, minutes=10))
 

@@ -36,7 +36,7 @@ async def main(settings):
             return web.json_response({"value": replica.machine.value, "leader": replica.leader})
 
         await asyncio.get_running_loop().create_server(web.Server(handle), settings.listen_host, settings.client_port)
-        await host.tasks.failed
+        await host.wait_failed()
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """Tests the host with an application that uses none of the services."""
 
+import asyncio
 import socket
 import subprocess
 import sys
@@ -140,6 +141,10 @@ async def test_an_exception_of_the_state_machine_leaves_the_block(settings, monk
 
     with pytest.raises(ZeroDivisionError):
         async with Host(settings, counters("a")) as host:
+            with pytest.raises(TimeoutError):
+                # A cancelled wait must not hide a later error.
+                async with asyncio.timeout(0):
+                    await host.wait_failed()
             with pytest.raises(RaftError):
                 await host.replicas["a"].propose(b"+")
 

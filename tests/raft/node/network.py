@@ -6,7 +6,6 @@ from mufakat_server.raft.admission import trust
 from mufakat_server.raft.admission.group_identity import ANY_GROUP_ID, may_be_the_same
 from mufakat_server.raft.admission.messages import JoinReply, JoinRequest
 from mufakat_server.raft.core.types import NodeId
-from mufakat_server.raft.group import leadership
 from mufakat_server.raft.messaging.peer_messages import (
     MemberChange,
     MemberChangeReply,
@@ -108,7 +107,7 @@ class MemoryTransport:
         return await self._network.reached(self._node, to).membership.change_here(change)
 
     async def start_transfer(self, to: NodeId, successor: NodeId):
-        return leadership.start_transfer(self._network.reached(self._node, to), successor)
+        return self._network.reached(self._node, to).leadership.start_transfer(successor)
 
     async def inquire(self, to: NodeId, question: bytes) -> bytes:
         return self._network.reached(self._node, to).peers.answer_here(question)
