@@ -51,8 +51,7 @@ class Forecast:
         The load makes any leader look slower than a follower. So `leader` must be slower than `before_ms`, the
         latencies under the sick node before the transfer. If `leader` is paused and the sick node could get more
         processor time, that is enough. Otherwise the delays of busy event loops are ignored, and the sick node must
-        still be faster if all its links were as slow as its link to `leader`. That assumption is dropped if
-        the messages of `leader` back up, because the bottleneck may then be its own connection.
+        still be faster if all its links were as slow as its link to `leader`.
         """
         if leader not in self._figures or self._cut_off(self._sick, leader):
             return False
@@ -63,9 +62,7 @@ class Forecast:
         if is_paused and (own.cpu_available_ms or inf) >= HEADROOM * (other.cpu_available_ms or other.cpu_ms):
             return _is_slower(self._latencies_ms(leader, _median), before_ms)
         after_ms = self._latencies_ms(leader, lambda each: min(each.median, each.usual))
-        loaded_ms = self._latencies_ms(
-            self._sick, _median, 0 if other.is_saturated else own.round_trips[leader].median
-        )
+        loaded_ms = self._latencies_ms(self._sick, _median, own.round_trips[leader].median)
         return _is_slower(after_ms, before_ms) and _is_slower(after_ms, loaded_ms)
 
     def _cut_off(self, leader: NodeId, rival: NodeId, missed_seconds_max: int = 0) -> list[NodeId]:

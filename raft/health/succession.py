@@ -114,7 +114,7 @@ class Succession:
             untried = self._healthy(figures) - experiment.failed
             others = [each for each in replica.configuration.voters if each in untried and forecast.is_harmless(each)]
             experiment.successor = self.corrections[replica.group] = forecast.best(others or [self._id])
-            if not others:
+            if experiment.successor == self._id:
                 # This node stays the leader, so the doubt could only hide its verdict.
                 self._kept_until_ms[replica.group], self._doubted = now_ms + FAILED_MS, ()
 

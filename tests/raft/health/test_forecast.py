@@ -61,8 +61,8 @@ HARMS = {
     "a link of the successor breaks": ({"links": {"bc": BROKEN}}, True),
     "a link of the successor fills up": ({"slow_links": ["bc"]}, True),
     "all links of the successor fill up": ({"slow_links": ["ab", "bc"]}, False),
-    "the successor has a backlog": ({"slow_links": ["ab", "bc"], "b": {"is_saturated": True}}, True),
-    "a backlog delays nobody": ({"b": {"is_saturated": True}}, False),
+    # A burst of writes looks the same, and would make each successor harmful in turn.
+    "the successor has a backlog": ({"slow_links": ["ab", "bc"], "b": {"is_saturated": True}}, False),
     "the successor is busy": ({"links": {"bc": Level(0, 150, 150)}}, False),
     "the successor has less processor time": (starved(1000), True),
     "both have little processor time": (starved(200), False),
