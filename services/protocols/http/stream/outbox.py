@@ -3,9 +3,6 @@
 Responses from the same iteration of the event loop are sent in one frame, or in several frames if they are large.
 Adding a response never blocks. To bound memory, a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered
 for it. If a response cannot be delivered, its optional undo hook runs, for example to release a granted lock.
-
-A client cannot control how many of its waiting requests get a result at the same time. So their events and responses
-are *deferred* while the buffer has a full frame. Deferred responses have their own limit, and others overtake them.
 """
 
 import asyncio
@@ -29,8 +26,6 @@ HIGH_WATER_BYTES = 64 * 1024
 FRAME_BYTES_MAX = 256 * 1024
 #: Large responses do not count as buffered. While this many bytes of them are unsent, further ones are rejected.
 LARGE_BYTES_MAX = 256 << 20
-#: Maximum size of the deferred responses. The last response may exceed the limit.
-DEFERRED_BYTES_MAX = 256 << 20
 
 Undo = Callable[[], None]
 
@@ -45,8 +40,8 @@ class Outbox:
     """
 
     __slots__ = (
-        "_answers", "_bytes", "_deferred", "_deferred_bytes", "_drained", "_has_gone", "_large", "_on_overflow",
-        "_request", "_socket", "_transport", "_writing",
+        "_answers", "_bytes", "_drained", "_has_gone", "_large", "_on_overflow", "_request", "_socket", "_transport",
+        "_writing",
     )  # fmt: skip
 
     def __init__(
@@ -65,9 +60,6 @@ class Outbox:
         #: ten times as much memory, and most connections are idle.
         self._answers: list[tuple[bytes, Undo | None]] = []
         self._bytes = 0
-        #: The deferred responses, oldest first.
-        self._deferred: list[tuple[bytes, Undo | None]] = []
-        self._deferred_bytes = 0
         #: Large responses that the writer has not started, oldest first. Each is a whole frame.
         self._large: list[LargeResponse] = []
         #: The writer task. It exists only while there is data to write.
@@ -75,17 +67,12 @@ class Outbox:
         #: Completes when the buffer has drained enough for `wait_capacity` to return.
         self._drained: asyncio.Future[None] | None = None
 
-    def send(self, answer: bytes, undo: Undo | None = None, *, has_waited: bool = False) -> None:
-        """Queues a response. It is sent together with the other responses of this loop iteration.
-        `has_waited` marks the events and responses of waiting requests, which keep their order among themselves."""
-        if self._bytes > UNREAD_BYTES_MAX or self._deferred_bytes > DEFERRED_BYTES_MAX:
+    def send(self, answer: bytes, undo: Undo | None = None) -> None:
+        """Queues a response. It is sent together with the other responses of this loop iteration."""
+        if self._bytes > UNREAD_BYTES_MAX:
             self._on_overflow()
-        if has_waited and (self._deferred or self._bytes > FRAME_BYTES_MAX):
-            self._deferred.append((answer, undo))
-            self._deferred_bytes += len(answer)
-        else:
-            self._answers.append((answer, undo))
-            self._bytes += len(answer)
+        self._answers.append((answer, undo))
+        self._bytes += len(answer)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
 
@@ -114,7 +101,7 @@ class Outbox:
 
     async def wait_capacity(self) -> None:
         """Waits until the buffer has drained. Streaming operations call this between batches of events."""
-        while self._bytes + self._deferred_bytes > HIGH_WATER_BYTES:
+        while self._bytes > HIGH_WATER_BYTES:
             if self._drained is None or self._drained.done():
                 self._drained = asyncio.get_running_loop().create_future()
             await shield(self._drained)
@@ -126,8 +113,8 @@ class Outbox:
 
     def drop(self) -> None:
         """Discards the unsent responses and runs their undo hooks. Called after the client has disconnected."""
-        dropped, self._answers, self._deferred = self._answers + self._deferred, [], []
-        self._bytes = self._deferred_bytes = 0
+        dropped, self._answers = self._answers, []
+        self._bytes = 0
         while self._large:
             self._large.pop().close()
         for _, undo in dropped:
@@ -138,10 +125,8 @@ class Outbox:
         try:
             if first is not None:
                 await first()
-            while self._answers or self._large or self._deferred:
-                # Take turns, so that no kind of response waits forever.
-                if self._deferred:
-                    self._take_deferred()
+            while self._answers or self._large:
+                # Take turns, so that neither kind of response waits forever.
                 waiting = len(self._answers)
                 while waiting > 0 and self._answers:
                     waiting -= await self._write_one()
@@ -151,17 +136,6 @@ class Outbox:
             self.drop()
         finally:
             self._writing = None
-
-    def _take_deferred(self) -> None:
-        """Moves about one frame of deferred responses to the buffer."""
-        count = size = 0
-        while count < len(self._deferred) and size < FRAME_BYTES_MAX:
-            size += len(self._deferred[count][0])
-            count += 1
-        self._answers += self._deferred[:count]
-        del self._deferred[:count]
-        self._bytes += size
-        self._deferred_bytes -= size
 
     async def _write_large(self, frame: LargeResponse) -> None:
         sent = 0
@@ -197,11 +171,7 @@ class Outbox:
             is_delivered = was_connected
         finally:
             self._bytes -= size
-            if (
-                self._drained is not None
-                and not self._drained.done()
-                and self._bytes + self._deferred_bytes <= HIGH_WATER_BYTES
-            ):
+            if self._drained is not None and not self._drained.done() and self._bytes <= HIGH_WATER_BYTES:
                 self._drained.set_result(None)
             if not is_delivered:
                 for undo in undos:

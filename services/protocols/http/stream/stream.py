@@ -411,10 +411,10 @@ class Stream:
             status, encoded = refusal.status, encode_error(asked.id, refusal)
         finally:
             del self._tasks[asked.id]
-            if has_waited := asked.id in self._waiting.operations:
+            if asked.id in self._waiting.operations:
                 self._waiting.remove(asked.id)
         if encoded:
-            self._outbox.send(encoded, call.undo, has_waited=has_waited)
+            self._outbox.send(encoded, call.undo)
         self._count(operation, status, perf_counter() - began, is_declined=is_declined)
 
     def _count(self, operation: Operation, status: int, seconds: float, *, is_declined: bool) -> None:
@@ -451,7 +451,7 @@ class Stream:
                         if not await credit.take():
                             raise refused("stopping")
                         payload = {"event": event.name, "position": event.position, "data": event.data}
-                        self._outbox.send(encode_response(asked.id, EVENT_STATUS, payload), has_waited=True)
+                        self._outbox.send(encode_response(asked.id, EVENT_STATUS, payload))
                     await self._outbox.wait_capacity()
             return {"ok": True}
         finally:
