@@ -119,8 +119,8 @@ BUGS = (
     Bug(
         "full_disk_is_never_forgotten",
         "raft.node.node:RaftNode.disk_full",
-        "self.condition.is_disk_full = full",
-        "self.condition.is_disk_full = self.condition.is_disk_full or full",
+        "full or self.condition.disk_limits.is_exhausted",
+        "full or self.condition.is_disk_full",
         group="lock",
         symptom="a node whose disk has room again refuses writes",
     ),
