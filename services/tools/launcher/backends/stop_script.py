@@ -31,21 +31,32 @@ signal_all() {
         pid=$(sed -n 's/.*"pid": \([1-9][0-9]*\).*/\1/p' "$file")
         [ -n "$pid" ] && is_node "$pid" "$file" || continue
         none=0
+        case " $found " in *" $pid "*) ;; *) found="$found $pid" ;; esac
         kill "-$1" "$pid" 2>/dev/null
         [ -z "$2" ] || echo "${file%/data/PROCESS} (pid $pid) $2."
     done
     return $none
 }
 
+# Linux hides the open files of an exiting process before it releases their locks. Only a zombie has released them.
+is_exiting() {
+    for pid in $found; do
+        grep -qs '^State:.[^ZX]' /proc/"$pid"/task/*/status && return 0
+    done
+    return 1
+}
+
+found=
 signal_all TERM "is being stopped"
 # A frozen node handles SIGTERM only after it has resumed.
 signal_all CONT ""
 waited=0
-while signal_all 0 ""; do
+while signal_all 0 "" || is_exiting; do
     if [ $waited -eq GRACE ]; then
         signal_all KILL "did not stop in time and was killed"
     elif [ $waited -gt $((2 * GRACE)) ]; then
-        signal_all 0 "did not exit after SIGKILL" >&2 && exit 1
+        signal_all 0 "did not exit after SIGKILL" >&2 || echo "One of these processes is still exiting:$found." >&2
+        exit 1
     fi
     sleep 1
     waited=$((waited + 1))
