@@ -10,7 +10,13 @@ from typing import Any
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.base.replicated.idempotency import CANCELLED, IdempotencyTable, Row, result_of
+from mufakat_server.services.base.replicated.idempotency import (
+    CANCELLED,
+    IdempotencyTable,
+    Row,
+    result_of,
+    stored_topic,
+)
 from mufakat_server.services.base.replicated.machine import ServiceMachine
 
 from .conversion import Conversion
@@ -83,6 +89,8 @@ def apply_once(
         waiter = getattr(command, "waiter", "") if result.get("waiting") else None
         if result.get("reason") not in NOT_DONE and waiter != "":
             table.keep(context, key, fingerprint, inner.to_store(result), waiter=waiter)
+            if command.WAKES_RETRIES:
+                context.events.append((stored_topic(key), None))
         return result
     table.hits += 1
     stored = result_of(row)

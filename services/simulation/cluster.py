@@ -19,7 +19,6 @@ from typing import Any, NoReturn, TypeVar
 import mufakat.sync
 from mufakat import _hold_checks
 from mufakat.testing import GROUPS, WAIT_SECONDS_MAX, ClusterFailed, Failover, SimulatedCluster
-from mufakat_server.services.queue.local import consuming
 
 from .node import Node
 from .skipping import Skipping
@@ -192,10 +191,8 @@ def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[Simula
     if asyncio._get_running_loop() is not None:
         raise ClusterFailed(ELSEWHERE)
     with ExitStack() as stack:
-        # A waiting consumer polls its queue every second, which would limit each jump over idle time to one second.
-        # Turn the polling off. It is needed only to notice messages that arrive in a Raft snapshot.
-        stack.enter_context(replaced(consuming, RECHECK_S=RUN_SECONDS_MAX))
-        # The periodic check of held locks would limit the jumps too. It is needed only after a loss of data.
+        # The library's periodic check of held locks would limit each jump over idle time. It is needed only after a
+        # loss of data.
         stack.enter_context(replaced(_hold_checks, CHECK_SECONDS=RUN_SECONDS_MAX))
         stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
         stack.enter_context(seeded_random(seed))

@@ -70,6 +70,9 @@ class Command(Struct, Generic[ResultT], frozen=True):
     #: The log versions of the later fields. Those of version 0 are always encoded.
     FIELDS_SINCE: ClassVar[dict[str, int]] = {}
     DESCRIPTION: ClassVar[Description]
+    #: True if a retry may be waiting at some node while this command takes effect. An event on
+    #: `idempotency.stored_topic` then tells the retry that its response is stored.
+    WAKES_RETRIES: ClassVar[bool] = False
 
     @classmethod
     def description_of(cls, fields: Packed) -> Description | None:

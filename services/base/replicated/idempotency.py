@@ -20,6 +20,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 
 from .command import CommandResult
 from .key_archive import KEEP_MS, KeyArchive
+from .key_scopes import TOKEN_SEPARATOR
 from .limits import Limit, Limits
 from .versions import ARCHIVE_SINCE
 
@@ -76,6 +77,12 @@ _TOO_LONG: CommandResult = {"ok": True, "answer": "not_kept"}
 _DISCARDED = b""
 #: Topic of the event that reports that the archive has evicted a key before its expiry.
 ARCHIVE_FULL_TOPIC = Topic[None]("idempotency.full")
+
+
+def stored_topic(key: str) -> Topic[None]:
+    """Returns the topic that reports a stored response of a command with `WAKES_RETRIES`. All scopes of a key share
+    the topic, because two attempts may have different ones (`key_scopes`)."""
+    return Topic("stored:" + key.rpartition(TOKEN_SEPARATOR)[2])
 
 
 class Row(NamedTuple):

@@ -20,7 +20,7 @@ from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyCon
 from .chunks import Record, chunks_of, records_in
 from .command import Command, CommandResult
 from .envelope import BATCH_OP, join_commands, unpack_command
-from .idempotency import LIMITS, NOT_DONE, REUSED, IdempotencyTable, result_of
+from .idempotency import LIMITS, NOT_DONE, REUSED, IdempotencyTable, result_of, stored_topic
 from .key_scopes import OUTDATED, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits, SetLimitsResult
 from .room import Footprint, Room, SetRoom
@@ -245,6 +245,8 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
             return
         stored = self.inner.to_store(result)
         self.idempotency.keep(context, key, fingerprint, stored, waiter=waiter)
+        if command.WAKES_RETRIES:
+            context.events.append((stored_topic(key), None))
 
     def advance(self, context: ApplyContext) -> None:
         context.version = self.version

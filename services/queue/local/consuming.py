@@ -24,7 +24,6 @@ from mufakat_server.raft.errors import Stopping
 from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replica import store_of
 from ..replicated import queries
@@ -36,7 +35,7 @@ from .loading import PayloadLoader, unreadable_error
 from .parts import local_queues
 from .waiting import Waiter
 
-#: A waiting consumer also polls at this interval, because installing a Raft snapshot adds messages without waking it.
+#: An SQS long poll tries again at this interval while its queue has ready messages, but too many in flight.
 RECHECK_S = 1.0
 #: Maximum number of entries that one request proposes in a row. This is enough to skip a million expired messages.
 ATTEMPTS_MAX = 1_500
@@ -67,11 +66,15 @@ async def consume(call: Call[QueueMachine], command: Dequeue | Pop, wait_s: floa
     """
     if not wait_s:
         return await take_if_ready(call, command)
-    node = call.node()
-    give_up = asyncio.get_running_loop().time() + wait_s
-    with local_queues(call.context).wait_lists.waiter_in(command.queue) as waiter:
+    now = asyncio.get_running_loop().time
+    give_up = now() + wait_s
+    with local_queues(call.context).wait_lists.waiter_in(command.queue, call.given_key) as waiter:
         result = await take_if_ready(call, command)
-        while "waiting" in result and await wait_ready(call, node, command.queue, waiter, give_up):
+        while "waiting" in result:
+            if "reason" in result:
+                await asyncio.sleep(min(RECHECK_S, give_up - now()))
+            if not await wait_ready(call, waiter, give_up):
+                break
             result = await take(call, command)
         return result
 
@@ -118,22 +121,17 @@ async def _find_nothing(call: Call[QueueMachine], command: Dequeue | Pop) -> Deq
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
 
-async def wait_ready(
-    call: Call[QueueMachine], node: Replica[QueueMachine], queue: str, waiter: Waiter, give_up: float
-) -> bool:
-    """Waits until a message may be ready. Returns False if the time is over or the client has disconnected."""
+async def wait_ready(call: Call[QueueMachine], waiter: Waiter, give_up: float) -> bool:
+    """Waits until a dequeue may have a result. Returns False if the time is over or the client has disconnected."""
     while (left_s := give_up - asyncio.get_running_loop().time()) > 0:
-        if await waiter.wait_woken(min(left_s, RECHECK_S)):
-            if not call.is_disconnected():
-                return True
-            # The client has disconnected and cannot use this wake-up. Restore the wake-up, so that it passes to the
-            # next waiter when this waiter leaves the list.
-            waiter.wake()
-            return False
+        is_woken = await waiter.wait_woken(left_s)
         if call.is_disconnected():
+            if is_woken:
+                # Restore the wake-up, so that it passes to the next waiter when this waiter leaves the list.
+                waiter.wake()
             return False
-        # Check the idempotency key too: an earlier attempt of this request may have been woken and taken the message.
-        if node.machine.has_state and (queries.has_ready(store_of(node), queue) or call.has_known_key()):
+        # Another attempt of this request may have taken a message. A dequeue then returns the stored response.
+        if is_woken or (waiter.take_key_notice() and call.node().machine.has_state and call.has_known_key()):
             return True
     return False
 

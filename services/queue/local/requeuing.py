@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.services.base.replicated.cancellations import Cancellations
@@ -93,6 +92,8 @@ class Unacked:
         #: Maps a message id to its receipt and the end of its visibility timeout.
         self._unacked: dict[int, tuple[str, int]] = {}
         self._has_ended = asyncio.Event()
+        #: Only one subscription checks the deliveries at a time, because each check visits all of them.
+        self._checking = asyncio.Lock()
 
     def __len__(self) -> int:
         return len(self._unacked)
@@ -125,15 +126,20 @@ class Unacked:
 
     async def wait_for_space(self) -> int:
         """Waits until the connection is below `UNACKED_MAX`, and returns how many more messages it may receive."""
-        while len(self._unacked) >= UNACKED_MAX:
-            self._has_ended.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RECHECK_S):
-                    await self._has_ended.wait()
-                    continue
+        if len(self._unacked) >= UNACKED_MAX:
+            async with self._checking:
+                while len(self._unacked) >= UNACKED_MAX:
+                    await self._wait_for_an_end()
+        return UNACKED_MAX - len(self._unacked)
+
+    async def _wait_for_an_end(self) -> None:
+        self._has_ended.clear()
+        try:
+            async with asyncio.timeout(RECHECK_S):
+                await self._has_ended.wait()
+        except TimeoutError:
             # Poll the state machine, because the client may have acked messages through another connection.
             self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each)}
-        return UNACKED_MAX - len(self._unacked)
 
     def _due_ms(self, message_id: int) -> int:
         """Returns the end of the visibility timeout, or 0 if the delivery has ended."""

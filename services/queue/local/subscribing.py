@@ -82,7 +82,7 @@ async def subscribe(
             while not messages:
                 # A stale local read is safe: if this node applies a new message later, it wakes the waiter.
                 is_ready = node.machine.has_state and queries.has_ready(store_of(node), queue)
-                if not is_ready and not await wait_ready(call, node, queue, waiter, inf):
+                if not is_ready and not await wait_ready(call, waiter, inf):
                     return
                 command = Dequeue(queue, count, visibility_ms, waits=True, **consumer_args(call, consumer))
                 messages = await _take(call, command, unacked)

@@ -100,6 +100,7 @@ class Dequeue(Command[DequeueResult], frozen=True):
     OP = "deq"
     DESCRIPTION = Description("queue.deq", "queue")
     FIELDS_SINCE: ClassVar = {"consumer": 3, "node": 3, "several": 7, "wall_ms": 7}
+    WAKES_RETRIES = True
     queue: str
     max: int = 1
     #: 0 means the visibility timeout of the queue.
@@ -128,6 +129,7 @@ class Pop(Command[DequeueResult], frozen=True):
 
     OP = "pop"
     DESCRIPTION = Description("queue.pop", "queue")
+    WAKES_RETRIES = True
     queue: str
     #: See `Dequeue.waits`.
     waits: bool = False

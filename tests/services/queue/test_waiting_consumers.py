@@ -6,11 +6,11 @@ import pytest
 
 from mufakat_server.raft.errors import Stopping
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
-from mufakat_server.services.queue.local.consuming import RECHECK_S, consume
+from mufakat_server.services.queue.local.consuming import consume
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue
 from tests.helpers import eventually
 from tests.services.calls import FakeCall
-from tests.services.queue.server import Queues, queues
+from tests.services.queue.server import Queues
 from tests.tiers import STREAM_AT_NIGHT
 
 EMPTY = {"ok": False, "reason": "empty"}
@@ -110,7 +110,7 @@ async def test_disconnected_consumer_leaves_the_wait_list(served):
 
 
 async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served):
-    """The disconnect is noticed before the task is cancelled. The next consumer must not need its recheck."""
+    """The disconnect is noticed before the task is cancelled."""
     call = FakeCall(host=served.host, group="queue")
     gone = asyncio.create_task(consume(call, Dequeue("q", waits=True), 30.0))
     await eventually(lambda: served.wait_lists.waiting == 1)
@@ -119,7 +119,7 @@ async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served):
     call.gone = True
     await served.ok("push", {"queue": "q", "payload": 1})
 
-    assert (await asyncio.wait_for(stays, RECHECK_S / 2))["delivery"] == 1
+    assert (await asyncio.wait_for(stays, 5))["delivery"] == 1
     assert "waiting" in await gone
 
 
@@ -159,15 +159,11 @@ async def test_waiting_and_new_consumers_get_503_when_the_node_stops(served):
     assert [(status, answer["reason"]) for status, answer in (*answers, told)] == [(503, "stopping")] * 6
 
 
-async def test_consumer_finds_a_message_from_an_installed_snapshot(served, monkeypatch):
-    """Installing a snapshot emits no events, so waiting consumers recheck periodically."""
-    monkeypatch.setattr("mufakat_server.services.queue.local.consuming.RECHECK_S", 0.02)
-    async with queues() as other:
-        await other.ok("push", {"queue": "q", "payload": 1})
-        chunks = list(other.node.machine.snapshot())
+async def test_consumer_finds_a_message_from_an_installed_snapshot(served):
     (consumer,) = await waiting_consumers(served, 1)
 
-    served.node.machine.restore(chunks)
+    with served.node.behind_a_snapshot():
+        served.node.apply(encode_command(Enqueue("q", b"1")))
 
     assert (await asyncio.wait_for(consumer, 5))["payload"] == 1
 
@@ -195,7 +191,6 @@ async def put_behind_other_deadlines(served: Queues) -> None:
 async def test_message_is_found_behind_a_backlog_of_expired_messages(served, monkeypatch, put, path, wait, headers):
     """An entry drops a bounded number of messages. Reaching that bound must not be reported as an empty queue."""
     monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
-    monkeypatch.setattr("mufakat_server.services.queue.local.consuming.RECHECK_S", 3_600)
     await put(served)
 
     got = await asyncio.wait_for(served.ok(path, {"queue": "q", "wait": wait}, headers=headers), 5)

@@ -82,9 +82,8 @@ async def test_retry_may_have_other_parameters_but_gets_no_more_messages_than_it
     assert await sqs.bodies(url, **RETRY, MaxNumberOfMessages=1) == []
 
 
-async def test_retry_gets_the_messages_of_an_attempt_that_waits_at_the_same_node(sqs, monkeypatch):
-    """The node has not noticed that the first connection is lost. Only that attempt is woken."""
-    monkeypatch.setattr(consuming, "RECHECK_S", 0.1)
+async def test_retry_gets_the_messages_of_an_attempt_that_waits_at_the_same_node(sqs):
+    """The node has not noticed that the first connection is lost. The message wakes only that attempt."""
     url = await sqs.fifo_with()
     polls = [asyncio.create_task(sqs.bodies(url, **RETRY, WaitTimeSeconds=20)) for _ in range(2)]
     await eventually(lambda: local_queues(sqs.host).wait_lists.waiting == 2 and sqs.node.proposed >= 3)

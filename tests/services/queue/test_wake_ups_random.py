@@ -1,0 +1,143 @@
+"""Checks with generated histories that events alone wake the waiting consumers, because no timer rechecks a queue."""
+
+import asyncio
+from contextlib import nullcontext
+from random import Random
+
+import pytest
+
+from mufakat_server.raft.errors import NoLeader
+from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
+from mufakat_server.services.queue.local.consuming import consume
+from mufakat_server.services.queue.replica import store_of
+from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.replicated.commands import (
+    Ack,
+    Cancel,
+    Configure,
+    Dequeue,
+    Enqueue,
+    Nack,
+    Pop,
+    Purge,
+    Redrive,
+    Reject,
+)
+from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, READY
+from tests.services.calls import FakeCall
+from tests.services.queue.server import queues
+
+QUEUES = ("a", "b")
+ROUNDS = 50
+#: A chain of wake-ups needs a few iterations of the event loop for each consumer.
+ITERATIONS_MAX = 500
+
+
+class History:
+    """Changes the queues as other nodes do, while consumers wait at this node, fail and leave."""
+
+    def __init__(self, served, random):
+        self.served, self.node, self.random = served, served.node, random
+        #: Task -> its call and its command.
+        self.consumers = {}
+        self.woken_by_keys = 0
+        propose = self.node.propose
+
+        async def sometimes_fail(command, **options):
+            if random.random() < 0.15 and not options.get("is_cleanup"):
+                raise NoLeader("no leader is known")
+            return await propose(command, **options)
+
+        self.node.propose = sometimes_fail
+
+    def waiting(self):
+        return [task for task in self.consumers if not task.done()]
+
+    def join(self):
+        random = self.random
+        queue, kind = random.choice(QUEUES), random.choice([Dequeue, Dequeue, Pop])
+        key = random.choice([None, f"{kind.OP} {queue} {len(self.consumers) // 4}"])
+        call, command = FakeCall(key, self.served.host, "queue"), kind(queue, waits=True)
+        self.consumers[asyncio.create_task(consume(call, command, 3_600))] = call, command
+
+    def leave(self):
+        if waiting := self.waiting():
+            task = self.random.choice(waiting)
+            if self.random.random() < 0.5:
+                task.cancel()
+            else:
+                self.consumers[task][0].gone = True
+
+    def retry_elsewhere(self):
+        """Another attempt of a waiting request takes a message."""
+        keyed = [self.consumers[task] for task in self.waiting() if self.consumers[task][0].given_key]
+        if keyed:
+            call, command = self.random.choice(keyed)
+            self.node.apply(encode_command(Enqueue(command.queue, b"1")))
+            self.node.apply(encode_command(command, idempotency_key=call.given_key, fingerprint=fingerprint(command)))
+            self.woken_by_keys += call.has_known_key()
+
+    def change(self):
+        random, queue = self.random, self.random.choice(QUEUES)
+        in_flight = sorted(each for known in store_of(self.node).queues.values() for each in known.in_flight)
+        message_id = random.choice(in_flight or [1])
+        commands = [
+            *[Enqueue(queue, b"1", delay_ms=random.choice([0, 0, 500]), group=random.choice(["", "g"]))] * 4,
+            Dequeue(queue),
+            Ack(message_id),
+            Nack(message_id),
+            Reject(message_id),
+            Cancel((random.randint(1, store_of(self.node).next_id),)),
+            Configure(queue, paused=random.random() < 0.3, dead_letter_queue="b" if queue == "a" else None),
+            Redrive(queue),
+            Purge(queue, (READY, IN_FLIGHT)),
+        ]
+        self.node.apply(encode_command(random.choice(commands)))
+
+    def pass_time(self):
+        self.node.log.advance(self.random.choice([1, 1_000, 40_000]))
+
+    def stranded(self):
+        """Returns the commands of the connected consumers that wait although a dequeue would have a result."""
+        waiting = [self.consumers[task] for task in self.waiting()]
+        return [
+            command
+            for call, command in waiting
+            if not call.gone and (queries.has_ready(store_of(self.node), command.queue) or call.has_known_key())
+        ]
+
+    async def settle(self):
+        """Lets the consumers run, and returns those that remain stranded."""
+        for _ in range(ITERATIONS_MAX):
+            if not self.stranded():
+                break
+            await asyncio.sleep(0)
+        return self.stranded()
+
+    async def step(self):
+        actions = [self.join] * 4 + [self.change] * 4 + [self.leave, self.retry_elsewhere, self.pass_time]
+        with self.node.behind_a_snapshot() if self.random.random() < 0.1 else nullcontext():
+            for action in self.random.choices(actions, k=self.random.randint(1, 4)):
+                action()
+        for _ in range(self.random.randint(0, 6)):
+            await asyncio.sleep(0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(12))
+async def test_no_consumer_waits_for_a_result_that_is_there(seed):
+    async with queues() as served:
+        history = History(served.upgrade(), Random(seed))
+        stranded = []
+        for _ in range(ROUNDS):
+            for _ in range(3):
+                await history.step()
+            stranded += await history.settle()
+        for task in history.consumers:
+            task.cancel()
+        results = await asyncio.gather(*history.consumers, return_exceptions=True)
+
+    assert stranded == []
+    assert history.woken_by_keys > 0
+    assert {type(each) for each in results} <= {dict, NoLeader, asyncio.CancelledError}
+    assert served.wait_lists.waiting == 0
