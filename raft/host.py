@@ -11,7 +11,7 @@ docs/internals/design.md has an example. This interface is internal, and may cha
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Generic, Self
@@ -19,6 +19,7 @@ from typing import Generic, Self
 from mufakat_server.common.net.client_limits import Limits
 from mufakat_server.common.net.listening import counted_runner, listen
 from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.shielding import shield
 from mufakat_server.common.system.runtime import Tasks
 
 from .administration import Administration
@@ -36,7 +37,7 @@ from .node.availability import watch_availability
 from .node.node import RaftNode
 from .reporting.observers import link_observers, watch_links
 from .state_machine import FIRST_VERSION, StateMachineT
-from .storage import CorruptStorage, UnknownFormat, open_storage
+from .storage import CorruptStorage, StorageError, UnknownFormat, open_storage
 from .storage.cluster import check_cluster, save_cluster_id
 from .storage.disk_queue import DiskQueue
 from .storage.incarnation import load_admission
@@ -205,9 +206,17 @@ class Host(Generic[StateMachineT]):
         """
         settings, environment = self._settings, self._environment
         directory, files, random = self._data_dir / name, environment.files, environment.random
-        storage, recovered = await asyncio.to_thread(
-            open_storage, directory, segment_bytes=settings.wal_segment_bytes, files=files, random=random
+        opening = asyncio.get_running_loop().run_in_executor(
+            None,
+            partial(open_storage, directory, segment_bytes=settings.wal_segment_bytes, files=files, random=random),
         )
+        try:
+            storage, recovered = await shield(opening)
+        except asyncio.CancelledError:
+            # The thread continues, and would leave the directory locked.
+            with suppress(StorageError, OSError):
+                (await opening)[0].close(seal=False)
+            raise
         try:
             stored = StoredGroup(directory, recovered)
             machine = group.machine(stored)

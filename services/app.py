@@ -7,7 +7,7 @@
 The node gets clocks, randomness, files and worker threads from an `Environment`, which a simulation can replace.
 Some blocking calls, such as opening a Raft log, run in the event loop's executor instead of the worker threads.
 
-A stopping node first transfers leadership and responds to waiting requests, and then closes its listeners.
+A stopping node stops accepting clients, transfers leadership, responds to waiting requests, and closes the peer port.
 """
 
 import asyncio

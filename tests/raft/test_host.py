@@ -15,7 +15,7 @@ from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.host import Host
 from mufakat_server.raft.host_settings import GroupSettings, HostEnvironment, HostOptions
-from mufakat_server.raft.storage import CorruptStorage
+from mufakat_server.raft.storage import CorruptStorage, open_storage
 from tests.cluster.tools import ROOT, call, free_node_port, node_environ, wait_until
 from tests.helpers import eventually
 from tests.raft import counter
@@ -136,6 +136,23 @@ async def test_a_failed_start_unlocks_the_data(tmp_path):
 
 
 @pytest.mark.long
+async def test_a_cancelled_start_unlocks_the_data(settings, monkeypatch):
+    groups = {"counter": GroupSettings(lambda stored: counter.Counter())}
+    loop, opening = asyncio.get_running_loop(), asyncio.create_task(Host(settings, groups).open())
+
+    def open_and_cancel(*arguments, **options):
+        opened = open_storage(*arguments, **options)
+        loop.call_soon_threadsafe(opening.cancel)
+        return opened
+
+    with monkeypatch.context() as patched, pytest.raises(asyncio.CancelledError):
+        patched.setattr("mufakat_server.raft.host.open_storage", open_and_cancel)
+        await opening
+
+    async with Host(settings, groups) as host:
+        assert await host.replicas["counter"].propose(b"increment") == 1
+
+
 async def test_an_exception_of_the_state_machine_leaves_the_block(settings, monkeypatch):
     monkeypatch.setattr(counter.Counter, "apply", lambda *_: 1 / 0)
 
