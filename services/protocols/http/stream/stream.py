@@ -359,9 +359,9 @@ class Stream:
         """Handles a control operation. Raises `ApiError` for an invalid request."""
         if asked.operation in (CANCEL, DRAIN):
             of = decode_body(bytes(asked.body), CancelBody).of
-            # Let the target task start first. If it were cancelled before it starts, it would never send its 499.
-            self._loop.call_soon(self._cancel if asked.operation == CANCEL else self._drain, of)
-            exists = of in self._tasks
+            if exists := of in self._tasks:
+                # Let the target task start first. If it were cancelled before it starts, it would never send its 499.
+                self._loop.call_soon(self._cancel if asked.operation == CANCEL else self._drain, of)
         elif asked.operation == CREDIT:
             grant = decode_body(bytes(asked.body), CreditBody)
             credit = self._credits.get(grant.of)

@@ -73,6 +73,15 @@ async def test_a_request_can_be_cancelled(served):
     assert (served.toys.waiting, served.toys.withdrawn) == (0, 1)
 
 
+async def test_a_cancellation_does_not_affect_a_later_request_in_its_frame(served):
+    socket = await served.connect()
+
+    await ask(socket, [1, "$cancel", {"of": 2}], [2, "lock.wait"])
+
+    assert await told(socket, 1) == [[1, 200, {"ok": False, "reason": "not_under_way"}]]
+    await eventually(lambda: served.toys.waiting == 1)
+
+
 @pytest.mark.parametrize("is_polite", [True, False])
 async def test_a_disconnect_cancels_the_waiting_requests(served, is_polite):
     socket = await served.connect()
