@@ -62,7 +62,7 @@ MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", 
 #: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
 STORE = Conversion(
     moved=("bytes", "calendar", "dead_bytes", "large_bytes", "messages", "next_id", "next_receipt", "time_ms"),
-    replaced=("changed_queues", "expiry_budget", "forget_at_ms", "queue_calendar", "queues", "version"),
+    replaced=("changed_queues", "expiry_budget", "forget_at_ms", "idle", "queue_calendar", "queues", "version"),
     unused=(
         "by_source",
         "changed_groups",

@@ -66,9 +66,22 @@ class GrantedLock(Struct):
 
 
 class GrantedAll(Answer, kw_only=True):
-    """All locks were granted. `locks` has the order of the request. Renew and release each lock separately."""
+    """All locks were granted. `locks` has the order of the request. Release each lock separately."""
 
     locks: list[GrantedLock]
+
+
+class RenewedAll(Answer, kw_only=True):
+    """All locks were renewed."""
+
+    renewed: list[bool]
+
+
+class NotAllRenewed(NotDone, kw_only=True):
+    """Some holds have ended, and the others were renewed. `renewed` has the order of the request."""
+
+    reason: Literal["not_held"]
+    renewed: list[bool]
 
 
 class NoneGranted(NotGranted, kw_only=True):

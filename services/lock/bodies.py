@@ -20,6 +20,8 @@ WAIT_S_MAX = 3600
 SLOTS_MAX = 1000
 #: Maximum size of the `value` of a hold, as UTF-8.
 VALUE_BYTES_MAX = 4096
+#: Maximum number of holds that one request renews.
+RENEWALS_MAX = 1000
 #: Maximum number of locks in one page of a list.
 LIST_MAX = 1000
 #: Maximum `limit` for a page of the wait-for graph. All edges of a lock share a page, which may then exceed `limit`.
@@ -93,6 +95,20 @@ class ReleaseBody(HoldBody, forbid_unknown_fields=True, kw_only=True):
 
 
 class RenewBody(HoldBody, forbid_unknown_fields=True, kw_only=True):
+    ttl: Ttl
+
+
+class GrantBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
+    """One hold of a request that renews several."""
+
+    token: Token
+
+
+class RenewManyBody(Struct, forbid_unknown_fields=True, kw_only=True):
+    locks: Annotated[
+        list[GrantBody],
+        Meta(min_length=1, max_length=RENEWALS_MAX, description="objects with `key`, `client_id` and `token`"),
+    ]
     ttl: Ttl
 
 

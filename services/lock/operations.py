@@ -4,6 +4,7 @@ Each operation proposes one command or makes one read, and converts the result t
 reports times on the cluster's replicated clock ("cluster time"). The operations convert them to seconds from now.
 """
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
@@ -33,10 +34,12 @@ from .answers import (
     Holders,
     Listed,
     NoneGranted,
+    NotAllRenewed,
     NotGranted,
     NotHeld,
     NotValid,
     Released,
+    RenewedAll,
     Status,
     Valid,
     in_seconds,
@@ -46,8 +49,9 @@ from .local.parts import LocalLocks, local_locks
 from .local.recent_deadlocks import Deadlocks, visible_steps
 from .local.waiting import LockWaits
 from .local.watching import LockWatches
-from .replicated.commands import Acquire, Release, Renew
+from .replicated.commands import Acquire, Release, Renew, RenewMany
 from .replicated.machine import OTHER_PERIOD, OTHER_SLOTS, LockMachine
+from .replicated.outcomes import renewed_many
 from .replicated.results import AcquireResult, GrantRow
 
 _LIMIT_DETAILS = {
@@ -71,6 +75,7 @@ _CLEARER_DETAILS = {
 }
 
 _EXAMPLE = {"key": "A", "client_id": "client1"}
+_NAMES_OF_LOCKS = Names(lambda body: (name for each in body.locks for name in (each.key, each.name)))
 
 logger = get_logger("services.lock")
 lock = Operations(GROUP)
@@ -141,7 +146,7 @@ async def _check_value(call: Call[LockMachine], command: Acquire) -> None:
 @lock.answers(
     "lock.acquire_many",
     post("/lock/acquire_many"),
-    names=Names(lambda body: (name for each in body.locks for name in (each.key, each.name))),
+    names=_NAMES_OF_LOCKS,
     refuses=(*WRITE, "deadlock"),
     example={"locks": [{"key": "A"}, {"key": "B"}], "client_id": "client1", "ttl": 60, "wait": 5},
 )
@@ -213,8 +218,31 @@ async def renew(call: Call[LockMachine], body: bodies.RenewBody) -> Granted | No
     return to_answer(in_seconds(result, _now_ms(call)), Granted, NotHeld)
 
 
-async def _change_hold(call: Call[LockMachine], command: Release | Renew) -> CommandResult:
-    """Replicates a release or a renewal, and returns its result.
+@lock.answers(
+    "lock.renew_many",
+    post("/lock/renew_many"),
+    names=_NAMES_OF_LOCKS,
+    refuses=WRITE,
+    example={"locks": [_EXAMPLE | {"token": 7}], "ttl": 30},
+)
+async def renew_many(call: Call[LockMachine], body: bodies.RenewManyBody) -> RenewedAll | NotAllRenewed | NotKept:
+    """Renew several locks, which may have different owners.
+
+    Each hold that has not ended expires `ttl` seconds from now. One request costs much less than a renewal of each.
+    """
+    context, ttl_ms = call.context, bodies.milliseconds(body.ttl)
+    holds = tuple((bodies.key_of(each, context), bodies.owner_of(each, context), each.token) for each in body.locks)
+    if call.node().machine.version >= RenewMany.SINCE:
+        return to_answer(await call.replicate(RenewMany(holds, ttl_ms)), RenewedAll, NotAllRenewed)
+    commands = (Renew(key, owner, ttl_ms, token) for key, owner, token in holds)
+    results = await asyncio.gather(*(_change_hold(call, each, step) for step, each in enumerate(commands, 1)))
+    for result in results:
+        check(result)
+    return to_answer(renewed_many([result["ok"] for result in results]), RenewedAll, NotAllRenewed)
+
+
+async def _change_hold(call: Call[LockMachine], command: Release | Renew, step: int = 0) -> CommandResult:
+    """Replicates a release or a renewal, and returns its result. For `step`, see `Call.replicate`.
 
     The oldest log format (version 0) cannot store a fencing token in these commands, so this node checks the token
     first. A small race remains: the owner may acquire the lock again between the check and the command. The command
@@ -223,12 +251,12 @@ async def _change_hold(call: Call[LockMachine], command: Release | Renew) -> Com
     node = call.node()
     machine = node.machine
     if command.token is None or machine.version > VERSION_0:
-        return await call.replicate(command)
+        return await call.replicate(command, step=step)
     await node.read_index(call.deadline_ms)
     verdict = machine.inner.validate(command.key, command.token)
     fits = verdict["ok"] and verdict["owner"] == command.owner
     if fits or call.has_known_key():
-        return await call.replicate_at(node, replace(command, token=None), command)
+        return await call.replicate_at(node, replace(command, token=None), command, step=step)
     return {"ok": False, "reason": "not_held"}
 
 

@@ -56,6 +56,10 @@ REQUESTS = {
     "lock.acquire_many": ("client", {"locks": [{"key": "@a"}, {"name": "@b"}], "client_id": "c"}),
     "lock.release": ("client", LOCK),
     "lock.renew": ("client", LOCK | {"ttl": 5}),
+    "lock.renew_many": (
+        "client",
+        {"locks": [{"key": "@a", "client_id": "c", "token": 1}, {"name": "@b", "owner": "c", "token": 2}], "ttl": 5},
+    ),
     "lock.force_release": ("admin", LOCK),
     "lock.validate": ("reader", {"key": "@free", "token": 1}),
     "lock.watch": ("reader", {"key": "@lock"}, {"name": "@lock"}),

@@ -4,6 +4,7 @@ from functools import partial
 
 from bench.costs.entries.case import Case, Group, Ready
 from mufakat_server.services.base.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
+from mufakat_server.services.lock.bodies import RENEWALS_MAX
 from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
@@ -13,6 +14,7 @@ from mufakat_server.services.lock.replicated.commands import (
     ForceRelease,
     Release,
     Renew,
+    RenewMany,
 )
 from mufakat_server.services.lock.replicated.machine import LockMachine
 
@@ -191,6 +193,15 @@ def holds_end() -> Ready:
     return Ready(group, (Renew("key", "reader-5000", MINUTE_MS),), after_ms=2 * MINUTE_MS)
 
 
+def renew_many() -> Ready:
+    group = Group(LockMachine)
+    names = [f"name-{number}" for number in range(RENEWALS_MAX)]
+    for name in names:
+        group.apply(Acquire(name, name, ttl_ms=HOUR_MS))
+    holds = tuple((name, name, token) for token, name in enumerate(names, 1))
+    return Ready(group, (RenewMany(holds, MINUTE_MS),))
+
+
 def one_more() -> Ready:
     """At this size, one more lock makes a dict resize and copy all of its items."""
     group = Group(LockMachine)
@@ -220,4 +231,5 @@ CASES = (
     Case("a node fails at which 9,999 requests for 32 locks wait", (DropWaiters,), drop_node_of_several),
     Case("take one more of 700,000 locks", (Acquire,), one_more, is_counted=False),
     Case("renew one of 10,000 shared holds that have all ended", (Renew,), holds_end),
+    Case("renew 1,000 holds", (RenewMany,), renew_many),
 )

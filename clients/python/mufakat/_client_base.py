@@ -26,6 +26,7 @@ from ._connection.nodes import Nodes
 from ._handler import Handler
 from ._hold_checks import HoldChecker
 from ._isolation import Isolation
+from ._locking.renewing import Renewer
 from ._owners import Owners
 from ._system_threads import original
 from ._tasks import Background
@@ -95,6 +96,7 @@ class ClientBase:
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.hold_checker: HoldChecker = HoldChecker(self.background)
+        self.renewer: Renewer = Renewer(self.unbound_calls, self.background)
         self.isolation: Isolation = Isolation()
         # A breaker's test request takes a lock, or a lease on a missing cache key. Both expire without a release.
         probe = {"key": PROBE_KEY, "lease_ttl": PROBE_TTL_SECONDS}

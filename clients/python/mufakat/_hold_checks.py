@@ -17,6 +17,8 @@ from .errors import MufakatError, Unavailable
 CHECK_SECONDS = 5.0
 #: Delay of a check after a lost connection, and during an outage.
 RECHECK_SECONDS = 0.5
+#: Maximum number of concurrent checks. Thousands would delay the renewals, which share their connection.
+CONCURRENT_MAX = 100
 
 
 class Hold(Protocol):
@@ -67,10 +69,15 @@ class HoldChecker:
         first = max(confirmed, key=lambda hold: hold.token, default=None) or new.pop()
         # During an outage, only this request is retried.
         if await self._confirm(first):
-            await asyncio.gather(*map(self._confirm, new))
+            await self._confirm_all(new)
         elif first not in self._holds:
             self._holds = dict.fromkeys(self._holds, False)
-            await asyncio.gather(*map(self._confirm, self._holds))
+            await self._confirm_all(list(self._holds))
+
+    async def _confirm_all(self, holds: list[Hold]) -> None:
+        for first in range(0, len(holds), CONCURRENT_MAX):
+            batch = [hold for hold in holds[first : first + CONCURRENT_MAX] if hold in self._holds]
+            await asyncio.gather(*map(self._confirm, batch))
 
     async def _confirm(self, hold: Hold) -> bool:
         try:

@@ -41,8 +41,6 @@ Answer = TypeVar("Answer")
 DRIFT_SHARE = 0.05
 #: A lock is renewed after this fraction of its TTL.
 RENEWED_SHARE = 1 / 3
-#: How long a renewal waits for one node, as a fraction of the TTL. If that node hangs, time remains to try others.
-ASKED_SHARE = 0.15
 #: Renewal times are rounded up to this fraction of the renewal interval, so that renewals are batched.
 TOGETHER_SHARE = 0.1
 #: If a lock is granted more than a third of the TTL after the request, the client repeats the request to restart
@@ -105,7 +103,7 @@ class Held(Holder):
         self._is_released = False
         #: True once the cluster has confirmed that the period is done.
         self._is_done = False
-        self._renewing: asyncio.Task[object] | None = None
+        self._renewer = client.renewer
         # Count the TTL from the time of the request. That is safe, because the cluster starts counting later.
         self._until_s = asked_s + ttl * (1 - DRIFT_SHARE)
         self._timer = self._loop.call_later(self._until_s - now_s(), self._mark_lost)
@@ -222,16 +220,10 @@ class Held(Holder):
         return ceil((self._loop.time() + max(left_s, 0.0)) / step_s) * step_s
 
     def _renew(self) -> None:
-        self._renewing = self._client.background.start(self._renew_once(), f"mufakat renews {self.key}")
+        self._renewer.renew(self, self._ttl)
 
-    async def _renew_once(self) -> None:
-        sent_s = now_s()
-        is_held: bool | None = None
-        try:
-            is_held = all(await _for_each(self.tokens, self._renew_one))
-        except MufakatError as error:
-            logger.warning("cannot renew the lock %r, which expires in %.1f s: %s", self.key, self.expires_in, error)
-        if self._is_released or self.lost:
+    def _on_renewal(self, sent_s: float, is_held: bool | None) -> None:
+        if self.lost:
             return
         if is_held is False:
             self._mark_lost()
@@ -241,11 +233,6 @@ class Held(Holder):
             self._timer.cancel()
             self._timer = self._loop.call_later(self._until_s - now_s(), self._mark_lost)
         self._next = self._loop.call_at(self._when_due(), self._renew)
-
-    async def _renew_one(self, key: str) -> bool:
-        body = {"key": key, "client_id": self.owner, "token": self.tokens[key], "ttl": self._ttl}
-        each = self._ttl * ASKED_SHARE
-        return bool((await self._client.calls.ask("lock.renew", body, changes=False, each=each))["ok"])
 
     async def _validate(self) -> bool:
         # Locks that were acquired together were granted by one log entry, so a backup has all of them or none.
@@ -273,8 +260,7 @@ class Held(Holder):
         self._client.hold_checker.remove(self)
         self._timer.cancel()
         self._next.cancel()
-        if self._renewing is not None:
-            self._renewing.cancel()
+        self._renewer.remove(self)
 
 
 class Lock:

@@ -21,7 +21,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 16
+KNOWN = 17
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -135,6 +135,10 @@ COLUMNS_SINCE = 14
 # Version 15. Cache: `SetSharing`, `MarkUsed`.
 
 # Version 16. All groups: `SetRoom`.
+
+# Version 17. Lock: `RenewMany`.
+#: Queue: at `queues_max`, an idle queue makes room for a new one. Before, the new queue is rejected.
+MAKING_ROOM_SINCE = 17
 
 
 class UnknownCommand(ValueError):

@@ -15,6 +15,7 @@ from .results import (
     CancelWaitsResult,
     DropWaitersResult,
     ForceReleaseResult,
+    RenewManyResult,
     RenewResult,
 )
 
@@ -110,6 +111,18 @@ class Renew(Command[RenewResult], frozen=True):
     owner: str
     ttl_ms: int
     token: int | None = None
+
+
+class RenewMany(Command[RenewManyResult], frozen=True):
+    """Makes each of `holds` that has not ended expire `ttl_ms` from now."""
+
+    OP = "renew_many"
+    DESCRIPTION = Description("lock.renew_many", "holds")
+    SINCE = 17
+
+    #: `(key, owner, token)` of each hold.
+    holds: tuple[tuple[str, str, int], ...]
+    ttl_ms: int
 
 
 class ForceRelease(Command[ForceReleaseResult], frozen=True):

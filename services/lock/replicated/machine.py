@@ -40,11 +40,21 @@ from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
 from . import graph_view, queries, retries
 from .cancelling import cancel, drop_waiters
-from .commands import Acquire, AcquireMany, CancelWait, CancelWaits, DropWaiters, ForceRelease, Release, Renew
+from .commands import (
+    Acquire,
+    AcquireMany,
+    CancelWait,
+    CancelWaits,
+    DropWaiters,
+    ForceRelease,
+    Release,
+    Renew,
+    RenewMany,
+)
 from .graph_view import GraphResult
 from .limits import PERIODS_QUOTA
 from .multi_lock import acquire_many
-from .outcomes import OUTCOME_TOPIC, WaitOutcome, done, full, granted
+from .outcomes import OUTCOME_TOPIC, WaitOutcome, done, full, granted, renewed_many
 from .queries import Holding, StatusResult, SummaryRow, ValidateResult
 from .records import Hold, Lock, Waiter
 from .results import (
@@ -53,6 +63,7 @@ from .results import (
     CancelWaitsResult,
     DropWaitersResult,
     ForceReleaseResult,
+    RenewManyResult,
     RenewResult,
     StoredResult,
 )
@@ -98,6 +109,7 @@ class LockMachine:
                 AcquireMany.handled_by(self._acquire_many),
                 Release.handled_by(self._release),
                 Renew.handled_by(self._renew),
+                RenewMany.handled_by(self._renew_many),
                 ForceRelease.handled_by(self._force_release),
                 CancelWait.handled_by(self._cancel_wait),
                 CancelWaits.handled_by(self._cancel_waits),
@@ -261,6 +273,19 @@ class LockMachine:
         if hold is None:
             return {"ok": False, "reason": "not_held"}
         return granted(refresh(self._tables, context, hold, command.ttl_ms))
+
+    def _renew_many(self, context: ApplyContext, command: RenewMany) -> RenewManyResult:
+        """Leaves expired holds to the sweep, because advancing a wait list for each key would be unbounded work."""
+        tables, renewed = self._tables, []
+        for key, owner, token in command.holds:
+            hold = tables.holds.get(token)
+            if hold is None or hold.key != key or hold.owner != owner or tables.has_expired(hold):
+                renewed.append(False)
+            else:
+                refresh(tables, context, hold, command.ttl_ms)
+                renewed.append(True)
+        context.spend(len(renewed))
+        return renewed_many(renewed)
 
     def _force_release(self, context: ApplyContext, command: ForceRelease) -> ForceReleaseResult:
         lock = lock_of(self.state, context, command.key)

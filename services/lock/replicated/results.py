@@ -52,6 +52,11 @@ class RenewResult(CommandResult, total=False):
     expires_ms: int | None
 
 
+class RenewManyResult(CommandResult, total=False):
+    #: For each hold of the command: False if it has ended.
+    renewed: list[bool]
+
+
 class AcquireResult(RenewResult, total=False):
     """The result of `Acquire` and `AcquireMany`, which share the wait lists. A granted `Acquire` has the fields of
     `RenewResult`. The result has no field `ok` while the request is `waiting`."""

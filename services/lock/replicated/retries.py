@@ -6,7 +6,7 @@ The state may have changed since the first attempt. For example, a retry must no
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 
-from .commands import Acquire, AcquireMany, Renew
+from .commands import Acquire, AcquireMany, Renew, RenewMany
 from .multi_lock import repeat_many
 from .outcomes import granted
 from .queries import refusal_of
@@ -18,6 +18,9 @@ from .waiters import join, unheard_with
 
 def repeat(state: LockState, context: ApplyContext, command: Command, stored: StoredResult) -> CommandResult | None:
     """Returns the result for the retry, or None if the command must run again."""
+    if isinstance(command, RenewMany):
+        # A second renewal does no harm, and its result is current.
+        return None
     if isinstance(command, AcquireMany):
         return repeat_many(state, context, command, stored)
     if isinstance(command, Acquire) and stored.get("waiting"):

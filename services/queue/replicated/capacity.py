@@ -1,26 +1,28 @@
 """Checks the capacity limits for new messages, queues and labels.
 
-A check changes nothing. It returns None, or an error result that says how to free space. Dead letters have separate
-limits and do not count towards the limits of their queue. If they counted, failing consumers could
-fill a queue with dead letters, and it would reject new messages until an operator purged it.
+A check returns None, or an error result that says how to free space. Its only effect is that it may delete idle
+queues to make room for new ones. Dead letters have separate limits and do not count towards the limits of their
+queue. If they counted, failing consumers could fill a queue with dead letters, and it would reject new messages until
+an operator purged it.
 
 One stalled queue must not stop the others. So nearly empty queues may use a small reserve above each limit for all
 messages. The node adds the name of the largest queue to the error (`local.sending`), because only the node knows
 which names the client may see.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
-from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE, HASHED_IDS_SINCE
+from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE, HASHED_IDS_SINCE, MAKING_ROOM_SINCE
 
 from .commands import ReportDisk
 from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
 from .events import DISK_TOPIC
+from .expiry import make_room
 from .limits import (
     BYTES_DEFAULT,
     LABEL_BYTES_MAX,
@@ -193,11 +195,15 @@ class Capacity:
             "raise `max_bytes` with /queue/config"
         )
 
-    def check_queues(self, names: Iterable[str]) -> ErrorResult | None:
-        """Checks that the missing queues among `names` can be created."""
-        queues = self._store.queues
-        new = [name for name in names if name not in queues]
-        if not new or len(queues) + len(new) <= self._limit["queues_max"]:
+    def check_queues(self, names: Collection[str]) -> ErrorResult | None:
+        """Checks that the missing queues among `names` can be created. At the limit, each replaces an idle queue."""
+        store = self._store
+        new = [name for name in names if name not in store.queues]
+        excess = len(store.queues) + len(new) - self._limit["queues_max"]
+        if not new or excess <= 0:
+            return None
+        # After the limit was lowered, the excess may be too large for one entry.
+        if store.version >= MAKING_ROOM_SINCE and make_room(store, min(excess, len(new)), kept=names):
             return None
         return quota(
             f"the cluster allows at most {self._limit['queues_max']} queues; delete an unused queue with "

@@ -13,9 +13,9 @@ Each queue has a *due time*, the time of its next cleanup. After each log entry,
 queues that the entry changed.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from .limits import FORGET_EVERY_MS, IDLE_MS
+from .limits import FORGET_EVERY_MS, IDLE_MS, ROOM_IDLE_MS
 from .messages import Message
 from .state import Queue, QueueSettings
 from .store import QueueStore
@@ -72,11 +72,24 @@ def forget_idle(store: QueueStore, count_max: int | None) -> None:
         store.forget_at_ms = (store.time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
 
 
+def make_room(store: QueueStore, count: int, kept: Iterable[str]) -> bool:
+    """Deletes the `count` idle queues that have been empty longest, if there are that many that have been empty for
+    `ROOM_IDLE_MS`. Otherwise changes nothing and returns False. Spares `kept` and the queues of running moves."""
+    moving = [name for each in store.moves.running() for name in (each.said.queue, each.said.to)]
+    names = store.idle.oldest(count, store.time_ms - ROOM_IDLE_MS, {*kept, *moving})
+    if len(names) < count:
+        return False
+    for name in names:
+        store.forget(store.queues[name])
+    return True
+
+
 def update_due_times(store: QueueStore) -> None:
     for queue in store.changed_queues:
         due_ms = min(_times_due(store, queue), default=0)
         if due_ms != queue.due_ms:
             store.set_due(queue, due_ms)
+        store.idle.update(queue)
     store.changed_queues.clear()
 
 

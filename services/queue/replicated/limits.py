@@ -38,7 +38,7 @@ LIMITS = (
     Limit(
         "queues_max", 10_000, 1, 100_000,
         "Number of queues. An empty, unconfigured queue is deleted after a day without use, unless it is a "
-        "`dead_letter_queue`.",
+        "`dead_letter_queue`. At this limit, ten minutes without use are enough if a new queue needs its place.",
     ),
     Limit(
         "disk_bytes_max", 2 << 30, 1 << 20, 1 << 40,
@@ -155,6 +155,8 @@ DEAD_TTL_MS_DEFAULT = 14 * 86_400_000
 #: An unconfigured queue is deleted when it was empty for `IDLE_MS`. The check runs every `FORGET_EVERY_MS`.
 IDLE_MS = 86_400_000
 FORGET_EVERY_MS = 3_600_000
+#: At `queues_max`, an idle queue makes room for a new one if it has been empty for this long.
+ROOM_IDLE_MS = 600_000
 
 #: Maximum number of consumer names that are stored with in-flight messages (50 MB with 256-byte names).
 #: Further consumers still receive messages, but a peek does not show their names.

@@ -30,6 +30,7 @@ from ..sweeps.scope import NO_SCOPE
 from ..sweeps.state import Sweeps
 from .commands import Enqueue
 from .deadlines import DeadlineCalendar
+from .idle import IdleQueues
 from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
 from .message_table import MessageTable
 from .messages import (
@@ -58,6 +59,7 @@ class QueueStore:
         self.schedules = Schedules()
         self.moves = Moves()
         self.sweeps = Sweeps()
+        self.idle = IdleQueues()
         #: Sum of `Message.counted_bytes` over all messages.
         self.bytes = 0
         #: The part of `bytes` that large payloads take, whether this node has them in memory or on disk.
@@ -118,6 +120,8 @@ class QueueStore:
         size += MESSAGE_OVERHEAD_BYTES
         if message.details is not None:
             size += message.details.counted_bytes
+        if not queue.bytes:
+            self.idle.discard(queue.name)
         queue.bytes += size
         self.bytes += size
         queue.counters.enqueued += 1
@@ -188,6 +192,8 @@ class QueueStore:
             for message in messages:
                 if message.state == READY and message.group:
                     self.changed_groups[queue, message.group] = None
+        if size and not queue.bytes:
+            self.idle.discard(name)
         queue.bytes += size
         self.bytes += size
         queue.counters.enqueued += len(ids)
@@ -273,6 +279,7 @@ class QueueStore:
         self.bytes -= size
         if not queue.bytes:
             queue.empty_since_ms = self.time_ms
+            self.idle.update(queue)
         if message.state == DEAD:
             self.dead_bytes -= size
             self.changed_queues[queue] = None
@@ -458,16 +465,27 @@ class QueueStore:
         if queue is None:
             queue = self.queues[name] = Queue(name)
             queue.empty_since_ms = self.time_ms
+            self.idle.update(queue)
         return queue
 
     def set(self, queue: Queue, settings: QueueSettings) -> None:
         self.label_bytes += labels_bytes(settings.labels) - labels_bytes(queue.settings.labels)
+        self._count_source(queue.settings.dead_letter_queue, -1)
+        self._count_source(settings.dead_letter_queue, 1)
         queue.settings = settings
         self.changed_queues[queue] = None
+
+    def _count_source(self, dead_letter_queue: str, change: int) -> None:
+        if dead_letter_queue:
+            self.idle.count_source(dead_letter_queue, change)
+            if dead_letter_queue in self.queues:
+                self.idle.update(self.queues[dead_letter_queue])
 
     def forget(self, queue: Queue) -> None:
         assert not queue.bytes, queue.name
         del self.queues[queue.name]
+        self.idle.discard(queue.name)
+        self._count_source(queue.settings.dead_letter_queue, -1)
         self.label_bytes -= labels_bytes(queue.settings.labels)
         self.forget_recent_ids(queue)
         self.changed_queues.pop(queue, None)

@@ -48,6 +48,7 @@ EXAMPLES: list[tuple[Command, str]] = [
     (lock.AcquireMany((("A", True), ("B", False)), S), "lock.acquire_many A, B"),
     (lock.Release("A", S, 5), "lock.release A"),
     (lock.Renew("A", S, 5), "lock.renew A"),
+    (lock.RenewMany((("A", S, 5), ("B", S, 6)), 5), "lock.renew_many A, B"),
     (lock.ForceRelease("A", S), "lock.force_release A"),
     (lock.CancelWait("A", S, S), "lock.cancel_wait A"),
     (lock.CancelWaits((("A", S, S),) * 15), "lock.cancel_wait A, A, A and 12 more"),

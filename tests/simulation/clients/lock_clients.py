@@ -327,8 +327,9 @@ class LockClient(Client):
         ttl_s, asked_us = self.random.choice(TTLS_S), self.now_us
         # A renewal can shorten the hold. Until the response arrives, only the earlier end is certain.
         until_us, hold.until_us = hold.until_us, min(hold.until_us, asked_us + certain_us(ttl_s))
-        body = {"key": hold.key, "client_id": hold.owner, "token": hold.token, "ttl": ttl_s}
-        told = await self.settle("/lock/renew", body, key=self.new_key())
+        named = {"key": hold.key, "client_id": hold.owner, "token": hold.token}
+        path, body = ("/lock/renew", named) if hold.token % 3 else ("/lock/renew_many", {"locks": [named]})
+        told = await self.settle(path, {**body, "ttl": ttl_s}, key=self.new_key())
         if told["ok"]:
             hold.extend(asked_us, ttl_s)
             self.world.count("lock renewed")

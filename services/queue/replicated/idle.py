@@ -1,0 +1,47 @@
+"""Orders the *idle* queues by the time at which they became empty. At `queues_max`, the first makes room for a new one.
+
+An idle queue has nothing that its next message would miss: no message, no setting and no reserved deduplication id.
+It is not the `dead_letter_queue` of another queue either. The order is derived from the queues, so snapshots omit it.
+"""
+
+from collections.abc import Container
+from itertools import islice, takewhile
+
+from mufakat_server.common.structures.sorted_set import SortedSet
+
+from .state import PLAIN, Queue
+
+
+class IdleQueues:
+    def __init__(self) -> None:
+        #: `(empty_since_ms, name)` of each idle queue.
+        self._order: SortedSet[tuple[int, str]] = SortedSet()
+        #: Name -> its time in `_order`.
+        self._since_ms: dict[str, int] = {}
+        #: Name -> the number of queues that have it as their `dead_letter_queue`.
+        self._sources: dict[str, int] = {}
+
+    def update(self, queue: Queue) -> None:
+        """Call this whenever the queue may have become idle, or may have stopped being idle."""
+        name = queue.name
+        if name in self._since_ms:
+            self.discard(name)
+        if queue.bytes or queue.settings != PLAIN or name in self._sources:
+            return
+        if queue.dedup is None or queue.dedup.window.oldest_ms() is None:
+            self._since_ms[name] = queue.empty_since_ms
+            self._order.add((queue.empty_since_ms, name))
+
+    def discard(self, name: str) -> None:
+        if (since_ms := self._since_ms.pop(name, None)) is not None:
+            self._order.remove((since_ms, name))
+
+    def count_source(self, dead_letter_queue: str, change: int) -> None:
+        """Records that one more or one fewer queue has this `dead_letter_queue`. Call `update` for it afterwards."""
+        if count := self._sources.pop(dead_letter_queue, 0) + change:
+            self._sources[dead_letter_queue] = count
+
+    def oldest(self, count: int, until_ms: int, kept: Container[str]) -> list[str]:
+        """Returns up to `count` names that are not in `kept`, of queues that became empty by `until_ms`."""
+        old = takewhile(lambda each: each[0] <= until_ms, self._order)
+        return list(islice((name for _, name in old if name not in kept), count))
