@@ -51,6 +51,11 @@ class Usage:
     def idle_s(self, now_s: float) -> float:
         return now_s - self.active_s if self.requests == self._seen else 0.0
 
+    def is_quiet(self, now_s: float) -> bool:
+        """Returns True if `measure` changes nothing until the next request. Call `measure` again before that request
+        is counted, or the next rate would be averaged over the quiet time."""
+        return self.idle_s(now_s) >= RATE_SECONDS and not self.per_s
+
     @property
     def per_s(self) -> float:
         """Requests per second, as last measured. Before the first measurement, an estimate from the count so far."""

@@ -67,12 +67,13 @@ class HttpConnection(RequestHandler):
 
     Args:
         count_refused: called with the reason of each rejection.
+        on_active: called while `is_quiet` is set, when input arrives or the client stops reading.
         find: None turns the fast path off.
     """
 
     __slots__ = (
-        "_answering", "_application", "_count_refused", "_find", "_head", "_limits", "_parked_waiter",
-        "_parsed_bytes", "_progress", "_transport", "address", "last_headers", "sent_bytes", "usage",
+        "_answering", "_application", "_count_refused", "_find", "_head", "_limits", "_on_active", "_parked_waiter",
+        "_parsed_bytes", "_progress", "_transport", "address", "is_quiet", "last_headers", "sent_bytes", "usage",
     )  # fmt: skip
 
     def __init__(
@@ -80,6 +81,7 @@ class HttpConnection(RequestHandler):
         server: web.Server,
         limits: Limits,
         count_refused: Callable[[str], None],
+        on_active: Callable[["HttpConnection"], None],
         find: Find | None,
         **options: Any,
     ) -> None:
@@ -90,6 +92,9 @@ class HttpConnection(RequestHandler):
         self._max_msg_queue_size -= 1
         self._limits = limits
         self._count_refused = count_refused
+        self._on_active = on_active
+        #: True while the listener checks this connection only rarely. The listener sets it.
+        self.is_quiet = False
         self._find = find
         self._application = server.request_handler
         self._request_handler = self._pass_to_application
@@ -133,6 +138,11 @@ class HttpConnection(RequestHandler):
         if self._parked_waiter is not None:
             self._parked_waiter.cancel()
 
+    def pause_writing(self) -> None:
+        if self.is_quiet:
+            self._on_active(self)
+        super().pause_writing()
+
     def client_name(self) -> str:
         return "" if self.last_headers is None else self.last_headers.get(hdrs.USER_AGENT, "")
 
@@ -143,6 +153,8 @@ class HttpConnection(RequestHandler):
     # The fast path
 
     def data_received(self, data: bytes) -> None:
+        if self.is_quiet:
+            self._on_active(self)
         if self._payload_parser is not None or self._answering is not None or self._find is None:
             self._parsed_bytes = None
             super().data_received(data)
@@ -351,6 +363,11 @@ class HttpConnection(RequestHandler):
             log.error("connection failed", repr(type(error)), problem=str(args[0] if args else ""), exc_info=error)
 
     # Slow clients
+
+    @property
+    def is_transferring(self) -> bool:
+        """True if the last `check_progress` has found an incomplete body or response."""
+        return self._progress is not None
 
     def check_progress(self, now: float) -> None:
         """Aborts a transfer that is too slow. Called about once a second. `now` excludes stalls of the node."""

@@ -1,12 +1,15 @@
 """Extends aiohttp's HTTP server with connection limits, timeouts for slow clients and JSON error responses.
 
     ListenerRunner   a `web.AppRunner` that uses a `Listener` as its server
-    Listener         counts connections, rejects those above the limits, and checks all of them once a second
+    Listener         counts connections, rejects those above the limits, and checks the active ones once a second
     HttpConnection   the protocol of one connection (`common.net.http_connection`)
 
 These checks add only two header lookups to a valid request. The periodic check finds clients that send a body or
 read a response too slowly, and aiohttp's own timer closes idle connections. None of these timeouts applies while a
 client waits for a response or receives a stream of events.
+
+A *quiet* connection has no transfer and no recent request. Each check visits only a few of them, in turn, so that
+their number costs no processor time. These visits find a late response that the client does not read.
 """
 
 import asyncio
@@ -29,6 +32,8 @@ from .keepalive import probe_when_quiet
 CHECK_SECONDS = 1.0
 #: Connections to check per iteration of the event loop.
 CONNECTIONS_PER_ITERATION = 500
+#: Quiet connections that one check visits.
+QUIET_PER_CHECK = 50
 
 #: TCP keepalive: idle time before the first probe, interval, and number of probes. Without probes, a client whose
 #: host died would keep waiting for a lock or a message for hours.
@@ -91,6 +96,9 @@ class Listener(web.Server):
         self.count_refused = count_refused
         self._find = find
         self._open: dict[HttpConnection, asyncio.Transport] = {}
+        #: Each open connection is in one of these tables. The quiet ones are in the order of their next visit.
+        self._active: dict[HttpConnection, None] = {}
+        self._quiet: dict[HttpConnection, None] = {}
         self._by_address: dict[str, int] = {}
         #: Connections above the limits, oldest first.
         self._spare: dict[HttpConnection, None] = {}
@@ -110,7 +118,8 @@ class Listener(web.Server):
         return 2 * len(self._open) > limits.connections_max or 2 * from_address > limits.connections_per_address_max
 
     def __call__(self) -> HttpConnection:
-        return HttpConnection(self, self.limits, self.count_refused, self._find, loop=self._loop, **self._kwargs)
+        options = {"loop": self._loop, **self._kwargs}
+        return HttpConnection(self, self.limits, self.count_refused, self._on_active, self._find, **options)
 
     def unencrypted(self) -> HttpConnection:
         """Returns the protocol for a client without TLS on a TLS port. It serves only `plain_paths`."""
@@ -126,6 +135,7 @@ class Listener(web.Server):
         from_address = self._by_address.get(address, 0)
         is_full = len(self._open) - len(self._spare) >= limits.connections_max
         self._open[handler] = transport
+        self._active[handler] = None
         self._by_address[address] = from_address + 1
         if not is_full and from_address < limits.connections_per_address_max:
             return
@@ -149,6 +159,7 @@ class Listener(web.Server):
         assert isinstance(handler, HttpConnection)
         super().connection_lost(handler, exc)
         del self._open[handler]
+        del (self._quiet if handler.is_quiet else self._active)[handler]
         self._spare.pop(handler, None)
         self._by_address[handler.address] -= 1
         if not self._by_address[handler.address]:
@@ -165,17 +176,30 @@ class Listener(web.Server):
         # A long gap means that this node stalled. Count at most two intervals, or clients would seem too slow.
         self._watched_s += min(now - self._checked_at, 2 * self._check_seconds)
         self._checked_at = now
-        self._check_batch(iter(tuple(self._open)))
+        self._check_batch(iter((*self._active, *islice(self._quiet, QUIET_PER_CHECK))))
 
     def _check_batch(self, rest: Iterator[HttpConnection]) -> None:
         some = tuple(islice(rest, CONNECTIONS_PER_ITERATION))
         for connection in some:
             connection.check_progress(self._watched_s)
             connection.usage.measure(self._checked_at)
+            self._set_quiet(
+                connection, not connection.is_transferring and connection.usage.is_quiet(self._checked_at)
+            )
         if len(some) == CONNECTIONS_PER_ITERATION:
             self._timer = self._loop.call_soon(self._check_batch, rest)
         else:
             self._timer = self._loop.call_later(aligned(self._check_seconds), self._check_all)
+
+    def _on_active(self, connection: HttpConnection) -> None:
+        connection.usage.measure(self._loop.time())
+        self._set_quiet(connection, False)
+
+    def _set_quiet(self, connection: HttpConnection, is_quiet: bool) -> None:
+        if connection in self._open:
+            del (self._quiet if connection.is_quiet else self._active)[connection]
+            (self._quiet if is_quiet else self._active)[connection] = None
+            connection.is_quiet = is_quiet
 
 
 def is_crowded(connection: RequestHandler) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Iterable
+from functools import lru_cache
 
 from mufakat_server.common.telemetry.metrics import Sample
 from mufakat_server.common.timers import Chore
@@ -55,12 +56,15 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
             if sample[0] is not context.metrics.mufakat_queue_dead_lettered_total or node.is_current:
                 yield sample
 
-    def totals(seconds: float) -> tuple[int, int, int]:
+    # The sum visits all queues, so it is reused until an entry or a snapshot changes the state.
+    @lru_cache(maxsize=1)
+    def totals_of(state: object) -> tuple[int, int, int]:
         found = queries.totals(store_of(node))
         return found.ready, found.in_flight, found.dead_letters
 
     context.metrics.watch(read)
-    context.history.watch(("queue.depth", "queue.in_flight", "queue.dead"), totals)
+    columns = ("queue.depth", "queue.in_flight", "queue.dead")
+    context.history.watch(columns, lambda _: totals_of((id(store_of(node)), node.applied_index())))
     history = QueueHistory(node)
     context.history.follow(history.take_sample)
     context.services.queue = LocalQueues(

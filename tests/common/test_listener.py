@@ -326,6 +326,31 @@ async def test_a_client_that_does_not_read_its_response_is_disconnected() -> Non
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("sent", "visited"),
+    [(b"GET /large HTTP/1.1\r\n", 0), (b"POST /read HTTP/1.1\r\nContent-Length: 9\r\n", 0), (b"", 1)],
+    ids=["response", "body", "no event"],
+)
+async def test_a_quiet_connection_is_checked_again_when_it_becomes_slow(monkeypatch, sent, visited) -> None:
+    """No event reports a closed connection whose last bytes are unread, so only a visit finds it."""
+    monkeypatch.setattr("mufakat_server.common.net.connection_usage.RATE_SECONDS", 0.01)
+    monkeypatch.setattr("mufakat_server.common.net.listener.QUIET_PER_CHECK", visited)
+    refused: list[str] = []
+    async with serving(Served().app, refused=refused, body_timeout_s=0.15) as client, raw(client) as sender:
+        sender.writer.transport.pause_reading()
+        await eventually(lambda: any(each.is_quiet for each in client.server.runner.open_connections()))
+        if sent:
+            sender.send(sent + HEAD)
+        else:
+            (connection,) = client.server.runner.open_connections()
+            connection.transport.set_write_buffer_limits(2 * LARGE_BYTES)
+            connection.transport.write(bytes(LARGE_BYTES))
+            connection.transport.close()
+
+        await eventually(lambda: refused == ["too_slow"])
+
+
+@pytest.mark.long
 async def test_a_client_that_reads_consecutive_responses_stays_connected() -> None:
     """Each timeout check finds a response in progress, but never the same response."""
     refused: list[str] = []

@@ -1,4 +1,4 @@
-"""Orders the *idle* queues by the time at which they became empty. At `queues_max`, the first makes room for a new one.
+"""Orders the *idle* queues by the time since they became empty. At `queues_max`, the first makes room for a new one.
 
 An idle queue has nothing that its next message would miss: no message, no setting and no reserved deduplication id.
 It is not the `dead_letter_queue` of another queue either. The order is derived from the queues, so snapshots omit it.
