@@ -1,7 +1,7 @@
 # The targets that measure. The Makefile includes this file.
 
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog bench-python
+.PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog bench-python bench-width
 
 ##@ benchmarks: throughput, latency, memory, comparisons
 
@@ -51,6 +51,9 @@ bench-calls: $(DEV)  ## count the nodes' Python function calls per request: BASE
 
 bench-memory: $(DEV)  ## measure the bytes per lock, queued message and cache key
 	$(BIN)/python -m bench.costs.memory
+
+bench-width: $(DEV)  ## measure 10,000 idle queues, consumers and watches, and a failover of 40,000 locks: ONLY=items|locks
+	@$(BIN)/python -m bench.costs.width $(if $(ONLY),--only $(ONLY))
 
 bench-bounds: $(DEV)  ## measure work that could block a node: the next three targets
 	@status=0; for each in scripts entries rounds; do \

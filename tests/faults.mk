@@ -1,6 +1,6 @@
 # The targets that inject faults. The Makefile includes this file.
 
-.PHONY: sim sim-selftest sim-admission sim-shell sim-space sim-health sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
+.PHONY: sim sim-selftest sim-admission sim-shell sim-space sim-health sim-scaling sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 
 ##@ faults: simulation, fuzzing, faults on real clusters
@@ -23,6 +23,9 @@ sim-space: $(DEV)  ## fill and empty small disks in the simulated world: SEEDS=n
 
 sim-health: $(DEV)  ## compare simulated runs with and without the verdicts of sickness: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.simulation --health --coverage --seeds $(or $(SEEDS),500) $(if $(SEED),--seed $(SEED))
+
+sim-scaling: $(DEV)  ## count what ten times as many queues, consumers, locks or watches cost: ONLY=text SIZE=n
+	@$(BIN)/python -m tests.simulation.scaling $(if $(ONLY),--only "$(ONLY)") $(if $(SIZE),--size $(SIZE))
 
 sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core, and check that a seed catches each
 	@$(BIN)/python -m tests.simulation --selftest

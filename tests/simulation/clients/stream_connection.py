@@ -124,8 +124,12 @@ class StreamWire(Connection):
 
     def subscribe(self, operation: str, body: Any, credit: int) -> list[Any]:
         """Starts a subscription, and returns the list to which its events are appended."""
-        number, _ = self.ask(operation, body, {"credit": credit})
-        return self._events.setdefault(number, [])
+        return self.subscribe_until_end(operation, body, credit)[0]
+
+    def subscribe_until_end(self, operation: str, body: Any, credit: int) -> tuple[list[Any], asyncio.Future[Answer]]:
+        """Like `subscribe`, and also returns a future for the response that ends the subscription."""
+        number, end = self.ask(operation, body, {"credit": credit})
+        return self._events.setdefault(number, []), end
 
     def withdraw(self, number: int) -> None:
         """Cancels a pending request and ignores its response."""
