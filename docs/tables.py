@@ -31,7 +31,7 @@ from msgspec.inspect import (
 
 import mufakat_server.services.protocols.redis.commands  # noqa: F401  # Registers the commands.
 from mufakat_server.common.names import has_alias
-from mufakat_server.common.settings.config import SETTINGS, Setting
+from mufakat_server.common.settings.config import SETTINGS, Setting, Settings
 from mufakat_server.services.base.api.answers import NotDone, NotKept
 from mufakat_server.services.base.api.errors import READ, REFUSALS
 from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text, default_role
@@ -277,7 +277,7 @@ def _fixed() -> Iterator[tuple[str, FixedLimit, str]]:
     for group, limits in FIXED_LIMITS.items():
         machine = SERVICES[group].machine()
         for limit in limits:
-            yield group, limit, next(_sized(limit.name, limit.value(machine)))
+            yield group, limit, next(_sized(limit.name, limit.value(machine, Settings())))
 
 
 def of_rejecting() -> Iterator[str]:

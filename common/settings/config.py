@@ -245,6 +245,18 @@ class Settings:
     proposals_bytes_max: int = _setting(
         64 << 20, "Maximum memory for the pending commands of a group.", bounds=(1 << 20, 1 << 40)
     )
+    watchers_max: int = _setting(
+        20_000,
+        "Maximum cache watchers on this node, and the same number of lock watchers. A watcher counts once more for "
+        "each KiB of its key or prefix.",
+        bounds=(1, 1_000_000),
+    )
+    watch_bytes_max: int = _setting(
+        64 << 20,
+        "Maximum memory for the unread changes of all cache watchers, and the same for lock watchers. Above it, the "
+        "slowest watchers skip changes.",
+        bounds=(4_096, 1 << 40),
+    )
     waiter_gone_ms: int = _setting(
         2_000,
         "If a node is silent for this long, the leader cancels the lock waits of that node's clients.",

@@ -76,7 +76,7 @@ def attach(context: NodeContext, node: CacheReplica) -> ServiceHooks:
         use_reporter=UseReporter(node, coherence.uses, context.background),
         write_batcher=WriteBatcher(context, coherence),
         fills=FillCoordinator(node, f"{context.node_id}:{context.boot}", context.background),
-        changes=Changes(node, context.metrics.cache_watch_gaps_total.labels()),
+        changes=Changes(node, context.metrics.cache_watch_gaps_total.labels(), context.settings),
         renewals=Renewals(node, context.background),
         history=PrefixHistory(node),
         outages=Outages(context, node),
@@ -335,7 +335,7 @@ async def lines(call: Call[CacheMachine], body: bodies.LinesQuery) -> answers.Li
 async def watch(call: Call[CacheMachine], body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
     """Watch the changes of one key, or of all keys with a prefix.
 
-    This node sends each change when it applies the change. If nodes share every line, it first waits for them.
+    This node sends a change as soon as no node serves the previous value.
     """
     async with aclosing(watch_changes(call, body)) as events:
         async for batch in events:

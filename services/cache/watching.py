@@ -26,13 +26,11 @@ from mufakat_server.services.base.api.operation import Event
 
 from .answers import Changed, End, Missed, Ready
 from .bodies import WatchQuery, key_of
-from .local.change_feed import EVENTS_PER_SLICE_MAX, LAST_NUMBER, Change, Gap, Position, Watcher
+from .local.change_feed import LAST_NUMBER, Change, Gap, Position, Watcher
 from .local.parts import local_cache
 from .replica import replica_of
 from .replicated.directory import Directory, State
 
-#: Idle time after which a heartbeat is sent.
-HEARTBEAT_SECONDS = 10.0
 EVENTS_PER_WRITE_MAX = 200
 #: Delay before a failed ReadIndex round is retried.
 RETRY_S = 1.0
@@ -57,9 +55,8 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
     key = None if query.key is None else key_of(context, query.key)
     since = position_of(query.since)
     changes = local_cache(context).changes
-    # A watch with `since` spends about 1 ms scanning earlier changes, and many clients may reconnect at once. To
-    # keep the node responsive, let only one such watch start per event loop iteration.
-    await changes.loop_budget.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
+    if since is not None:
+        await changes.resuming.wait(1)
     watcher = changes.watch(key=key, prefix=query.prefix or "", since=since)
     checking = None
     if changes.is_ahead(watcher):
@@ -69,18 +66,16 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
             while watcher.ended is None and not await _is_current(call):
                 yield []
             changes.begin(watcher)
+            await _wait_released(call, watcher.after)
         at = position_text(watcher.after)
         yield [Event("ready", Ready(position=at, node=context.node_id), at)]
-        while True:
-            await changes.loop_budget.wait(min(watcher.size, EVENTS_PER_WRITE_MAX))
-            items = watcher.take(EVENTS_PER_WRITE_MAX)
-            if items:
-                await _wait_for_sharers(call, items[-1].position[0])
-                yield [event_of(each) for each in items]
-            elif watcher.ended is not None:
-                break
-            elif not await watcher.wait_for_changes(HEARTBEAT_SECONDS):
-                yield []
+        while watcher.has_news or watcher.ended is None:
+            if watcher.has_news:
+                yield await _next_events(call, watcher)
+            else:
+                await watcher.wait(call)
+                if not watcher.has_news and watcher.ended is None:
+                    yield []
         error = from_raft(watcher.ended)
         assert error is not None, "every Raft error maps to an API error"
         yield [Event("end", msgspec.convert({"reason": error.reason}, End))]
@@ -91,9 +86,20 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
             checking.cancel()
 
 
-async def _wait_for_sharers(call: Call, index: int) -> None:
-    """Waits until no sharer lacks the entry. A client may react to its event with a first read at any node."""
-    node, needed = replica_of(call.context), local_cache(call.context).coherence.shared_up_to(index)
+async def _next_events(call: Call, watcher: Watcher) -> list[Event]:
+    """Takes changes only when they can be sent at once. Until then they count against `watch_bytes_max`."""
+    limit = min(await call.wait_credit(), EVENTS_PER_WRITE_MAX)
+    until = watcher.offered
+    await _wait_released(call, until)
+    await local_cache(call.context).changes.watches.sending.wait(min(watcher.size + 1, limit))
+    await call.wait_writable()
+    return [event_of(each) for each in watcher.take(limit, until)]
+
+
+async def _wait_released(call: Call, position: Position) -> None:
+    """Waits until no node serves a value from before `position`. A client may react with a read at any node."""
+    node = replica_of(call.context)
+    needed = min(position[0], node.applied_index())
     if needed > node.released_index() and node.closed is None:
         # After this time, a node that lacks the entry has no lease.
         with suppress(TimeoutError):

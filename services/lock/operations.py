@@ -85,7 +85,7 @@ def attach(context: NodeContext, node: Replica[LockMachine]) -> ServiceHooks:
     """Sets up the local lock state of a node: waiting requests, recent deadlocks and metrics."""
     waits = LockWaits(node, context.waiter_prefix, context.background)
     deadlocks = Deadlocks(node)
-    watches = LockWatches(node)
+    watches = LockWatches(node, context.settings)
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), waits.cancelling)])
     context.metrics.locks_held.watch(lambda: [((), waits.machine.statistics().locks_held)])
     context.metrics.lock_waiters.watch(lambda: [((), waits.machine.statistics().waiters)])
@@ -98,7 +98,7 @@ def attach(context: NodeContext, node: Replica[LockMachine]) -> ServiceHooks:
     history = LockHistory(node)
     context.history.follow(history.take_sample)
     context.services.lock = LocalLocks(waits, deadlocks, watches, history)
-    return ServiceHooks(count_waiting=lambda: waits.waiting + watches.count)
+    return ServiceHooks(count_waiting=lambda: waits.waiting + watches.all.count)
 
 
 # Operations that write

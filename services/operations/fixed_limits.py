@@ -1,4 +1,4 @@
-"""Lists the bounded tables of the services whose limits cannot be set.
+"""Lists the bounded tables of the services whose limits cannot be set at run time.
 
 `/admin/limits`, the metrics, `mufakat doctor` and the manual all show this list. The services enforce the limits.
 """
@@ -6,6 +6,8 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.services.base.api.watches import Watches
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.cancellations import PENDING_MAX
 from mufakat_server.services.base.replicated.limits import WhenFull
@@ -33,8 +35,8 @@ from mufakat_server.services.queue.sweeps.state import SWEEPS_MAX
 
 class FixedLimit(NamedTuple):
     name: str
-    #: A number, or a function of the service's state machine.
-    size: int | Callable[[Any], int]
+    #: A number, the name of a field of `Settings`, or a function of the service's state machine.
+    size: int | str | Callable[[Any], int]
     when_full: WhenFull
     what: str
     #: Returns the usage. None if the limit applies per item, or if the table is always full.
@@ -42,7 +44,9 @@ class FixedLimit(NamedTuple):
     #: Replaces `usage` for a table that is not replicated.
     local_usage: Callable[[NodeContext], int] | None = None
 
-    def value(self, machine: Any) -> int:
+    def value(self, machine: Any, settings: Settings) -> int:
+        if isinstance(self.size, str):
+            return int(getattr(settings, self.size))
         return self.size if isinstance(self.size, int) else self.size(machine)
 
     def used(self, machine: Any, context: NodeContext) -> int | None:
@@ -56,6 +60,20 @@ def _cancellations(usage: Callable[[NodeContext], int]) -> FixedLimit:
     return FixedLimit("node_cancellations_max", PENDING_MAX, "forgets", what, local_usage=usage)
 
 
+def _watchers(watches: Callable[[NodeContext], Watches]) -> tuple[FixedLimit, ...]:
+    return (
+        FixedLimit(
+            "node_watchers_max", "watchers_max", "rejects", "Watchers at one node, set by `MUFAKAT_WATCHERS_MAX`.",
+            local_usage=lambda context: watches(context).weight,
+        ),
+        FixedLimit(
+            "node_watch_bytes_max", "watch_bytes_max", "evicts",
+            "Bytes of the unread changes of all watchers at one node, set by `MUFAKAT_WATCH_BYTES_MAX`.",
+            local_usage=lambda context: watches(context).unread_bytes,
+        ),
+    )  # fmt: skip
+
+
 _LOCK = (
     FixedLimit(
         "period_bytes_max",
@@ -64,13 +82,7 @@ _LOCK = (
         "Bytes of done periods, a quarter of `bytes_max`.",
         lambda machine: machine.period_bytes,
     ),
-    FixedLimit(
-        "node_watchers_max",
-        watching.WATCHES_MAX,
-        "rejects",
-        "Watchers at one node.",
-        local_usage=lambda context: local_locks(context).watches.count,
-    ),
+    *_watchers(lambda context: local_locks(context).watches.all),
     FixedLimit("node_watch_buffer_max", watching.BUFFERED_MAX, "evicts", "Unread changes of one watcher."),
     FixedLimit("node_deadlocks_max", REMEMBERED_MAX, "evicts", "Recent deadlocks that one node shows."),
     _cancellations(lambda context: local_locks(context).waits.cancelling),
@@ -155,10 +167,7 @@ _CACHE = (
         "node_renewals_max", renewals.OPEN_MAX, "rejects",
         "Open renewals of fill leases at one node.", local_usage=lambda context: local_cache(context).renewals.count,
     ),
-    FixedLimit(
-        "node_watchers_max", change_feed.WATCHERS_MAX, "rejects", "Watchers at one node.",
-        local_usage=lambda context: len(local_cache(context).changes),
-    ),
+    *_watchers(lambda context: local_cache(context).changes.watches),
     FixedLimit(
         "node_watch_history_max", change_feed.HISTORY_MAX, "evicts",
         "Changes from which a watch can resume. An older position gets a `gap` event.",
@@ -169,7 +178,7 @@ _CACHE = (
     ),
     FixedLimit(
         "node_watch_characters_max", change_feed.KEY_CHARACTERS_MAX, "evicts",
-        "Total length of the keys in the watch history, and in the unread changes of one watcher.",
+        "Total length of the keys in the watch history, and in the changes that wait for their delivery to watchers.",
     ),
     FixedLimit(
         "node_removals_max", coherence.REMOVED_MAX, "evicts",

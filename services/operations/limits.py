@@ -135,8 +135,11 @@ async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
 
 def _check_limit(declared: Mapping[str, Limit], group: str, name: str, value: int | None) -> None:
     """Raises ApiError 400 if the limit does not exist or the value is out of range."""
-    if any(each.name == name for each in FIXED_LIMITS[group]):
-        raise bad_request(f"The limit `{name}` cannot be set. You can set {', '.join(declared)}.")
+    for each in FIXED_LIMITS[group]:
+        if each.name == name and isinstance(each.size, str):
+            raise bad_request(f"The limit `{name}` is a setting of each node. Set MUFAKAT_{each.size.upper()}.")
+        if each.name == name:
+            raise bad_request(f"The limit `{name}` cannot be set. You can set {', '.join(declared)}.")
     limit = declared.get(name)
     if limit is None:
         raise bad_request(f"The group `{group}` has no limit `{name[:60]}`; it has {', '.join(declared)}.")
@@ -150,9 +153,9 @@ def _replicated(context: NodeContext, group: str) -> dict[str, ShownLimit]:
 
 
 def _fixed(context: NodeContext, group: str) -> dict[str, LimitUsage]:
-    inner = context.nodes[group].machine.inner
+    inner, settings = context.nodes[group].machine.inner, context.settings
     return {
-        each.name: LimitUsage(each.value(inner), each.used(inner, context), each.what, each.when_full)
+        each.name: LimitUsage(each.value(inner, settings), each.used(inner, context), each.what, each.when_full)
         for each in FIXED_LIMITS[group]
     } | _rooms(inner)
 

@@ -105,6 +105,11 @@ class Call(ABC, Generic[MachineT]):
         calls this so that it does not take more items than it can send."""
         return CREDIT_MAX
 
+    async def wait_writable(self) -> None:
+        """Waits until the connection's send buffer has room. A streaming operation calls this before it takes items,
+        if thousands of such operations may get items at once."""
+        return None
+
     @property
     def connection_state(self) -> Parts:
         """A table in which operations keep objects, by class, until the connection ends. Not kept over plain HTTP."""

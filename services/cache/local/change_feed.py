@@ -12,18 +12,23 @@ resume at another node.
 """
 
 import asyncio
+from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from operator import attrgetter
+from sys import getsizeof
 from typing import Literal
 
 from msgspec import Struct
 
 from mufakat_server.common.loop_budget import LoopBudget
+from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
-from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.api.watches import Unread, Watch, Watches
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.line import Transition
@@ -33,23 +38,28 @@ from ..replicated.store import TRANSITION_TOPIC
 HISTORY_MAX = 10_000
 #: Maximum number of unread changes per watcher.
 BUFFER_MAX = 10_000
-#: Maximum total length of the keys in the history, and in each watcher's buffer. Only keys over 4 KiB can reach it.
+#: Maximum total length of the keys in the history, and in the undelivered changes.
 KEY_CHARACTERS_MAX = 48 << 20
 #: Maximum number of watched changes that have not been distributed to their watchers yet.
 UNDELIVERED_MAX = 100_000
-#: Maximum deliveries (one change to one watcher) before yielding to the event loop. This takes 1 to 2 ms.
-DELIVERED_PER_SLICE_MAX = 5_000
-#: Maximum number of events that are encoded for clients before yielding to the event loop. This takes 1 to 2 ms.
-EVENTS_PER_SLICE_MAX = 200
+#: Maximum deliveries (one change to one watcher) before yielding to the event loop. This takes a few ms.
+DELIVERED_PER_SLICE_MAX = 2_000
 #: A batch of events ends when its keys have this total length, so that it fits into the buffer of a stream.
 TAKEN_CHARACTERS_MAX = 64 << 10
-#: Maximum number of watchers per node.
-WATCHERS_MAX = 500
+#: Memory of an unread change without its key, rounded up.
+CHANGE_BYTES = 400
+#: The sorted copy of the history is dropped after this many further changes.
+UNSORTED_MAX = 1_000
 
 #: `(log index, number of the change within the entry)`.
 Position = tuple[int, int]
 #: A change number that sorts after all changes of an entry.
 LAST_NUMBER = 2**63 - 1
+
+#: Changes of one log entry: `(number of the first change, changes, total length of their keys)`.
+Run = tuple[int, Sequence[Transition], int]
+
+_key_of = attrgetter("transition.key")
 
 GapReason = Literal["slow", "history", "snapshot", "future"]
 
@@ -66,115 +76,144 @@ class Gap(Struct, frozen=True):
     reason: GapReason
 
 
-class Watcher:
+class Watcher(Watch[Change]):
     """One client's subscription and its unread changes. Created by `Changes.watch`."""
 
-    def __init__(self, key: str | None, prefix: str, after: Position) -> None:
+    __slots__ = ("_gap", "_gaps", "after", "key", "offered", "prefix")
+
+    def __init__(self, watches: Watches, gaps: Counter, key: str | None, prefix: str, after: Position) -> None:
+        super().__init__(watches, key, prefix)
         self.key = key
         self.prefix = prefix
         #: The watch starts after this position. The client has the earlier changes or did not request them.
         self.after = after
         #: The position of the last change that was buffered, or `after` at first. `offer` ignores changes up to it.
         self.offered = after
-        #: The error that ended the watch.
-        self.ended: RaftError | None = None
-        self._waiting: deque[Change] = deque()
-        self._characters = 0
         self._gap: Gap | None = None
-        self._news: asyncio.Future[None] | None = None
+        self._gaps = gaps
 
     def begin(self, after: Position) -> None:
         self.after = self.offered = after
-        self._waiting.clear()
-        self._characters = 0
+        self.clear()
         self._gap = None
 
     @property
-    def is_full(self) -> bool:
-        return len(self._waiting) >= BUFFER_MAX or self._characters >= KEY_CHARACTERS_MAX
+    def has_news(self) -> bool:
+        return self._gap is not None or self.size > 0
 
     def wants(self, key: str) -> bool:
         return key == self.key if self.key is not None else key.startswith(self.prefix)
 
-    def offer(self, change: Change) -> None:
-        if change.position <= self.offered:
+    def offer(self, change: Unread[Change]) -> None:
+        position = change.item.position
+        if position <= self.offered:
             # Skip a duplicate. The client already got this change, from the history or from another node.
             return
-        self.offered = change.position
-        self._waiting.append(change)
-        self._characters += len(change.transition.key)
-        self.wake()
+        self.offered = position
+        if self.size >= BUFFER_MAX:
+            self.on_overflow()
+        else:
+            self.add(change)
+
+    def on_overflow(self) -> None:
+        self.report_gap(self.offered, "slow")
 
     def report_gap(self, position: Position, reason: GapReason) -> None:
         """Discards the unread changes and reports a gap up to `position` instead."""
-        self._waiting.clear()
-        self._characters = 0
+        self._gaps.add()
+        self.clear()
         self._gap = Gap(max(position, self.after), reason)
         self.offered = max(self.offered, position)
         self.wake()
 
-    def end(self, error: RaftError) -> None:
-        self.ended = error
-        self.wake()
-
-    def wake(self) -> None:
-        if self._news is not None and not self._news.done():
-            self._news.set_result(None)
-
-    @property
-    def size(self) -> int:
-        return len(self._waiting)
-
-    def take(self, limit: int) -> list[Change | Gap]:
-        """Removes and returns the next unread items in order, up to the given number."""
+    def take(self, limit: int, until: Position = (LAST_NUMBER, LAST_NUMBER)) -> list[Change | Gap]:
+        """Removes and returns up to `limit` unread items in order. Leaves those after the position `until`."""
         items: list[Change | Gap] = []
         if self._gap is not None:
+            if self._gap.position > until:
+                # The gap may keep growing, so report its first part.
+                return [Gap(until, self._gap.reason)]
             items.append(self._gap)
             self._gap = None
         characters = 0
-        while self._waiting and len(items) < limit and characters < TAKEN_CHARACTERS_MAX:
-            characters += len(self._waiting[0].transition.key)
-            items.append(self._waiting.popleft())
-        self._characters -= characters
+        while len(items) < limit and characters < TAKEN_CHARACTERS_MAX:
+            if (change := self.oldest) is None or change.position > until:
+                break
+            characters += len(change.transition.key)
+            items.append(self.pop())
         return items
 
-    async def wait_for_changes(self, timeout_s: float) -> bool:
-        """Waits until an item is available or the watch has ended. Returns False on timeout."""
-        if self.ended or self._gap is not None or self._waiting:
-            return True
-        self._news = asyncio.get_running_loop().create_future()
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._news
-        except TimeoutError:
-            return False
-        finally:
-            self._news = None
-        return True
+
+class _Prefixes:
+    """The watchers of each prefix. Finding those of a key takes one lookup per prefix length, not one per watcher."""
+
+    def __init__(self) -> None:
+        self.watchers: dict[str, dict[Watcher, None]] = {}
+        #: The number of watchers for each prefix length, and these lengths in order.
+        self._counts: dict[int, int] = {}
+        self._lengths: list[int] = []
+
+    def add(self, watcher: Watcher) -> None:
+        self.watchers.setdefault(watcher.prefix, {})[watcher] = None
+        length = len(watcher.prefix)
+        if length not in self._counts:
+            insort(self._lengths, length)
+        self._counts[length] = self._counts.get(length, 0) + 1
+
+    def remove(self, watcher: Watcher) -> None:
+        _remove(self.watchers, watcher.prefix, watcher)
+        length = len(watcher.prefix)
+        self._counts[length] -= 1
+        if not self._counts[length]:
+            del self._counts[length], self._lengths[bisect_left(self._lengths, length)]
+
+    def of(self, key: str) -> list[dict[Watcher, None]]:
+        lengths = self._lengths[: bisect_right(self._lengths, len(key))]
+        return [self.watchers[prefix] for length in lengths if (prefix := key[:length]) in self.watchers]
+
+
+class _SortedHistory:
+    """A copy of the history, sorted by key. When a node fails, thousands of watches resume at the other nodes.
+    Without this copy, each of them would read the whole history."""
+
+    def __init__(self, runs: Sequence[Run]) -> None:
+        changes = [change for number, transitions, _ in runs for change in _changes(number, transitions)]
+        self._sorted = sorted(changes, key=_key_of)
+        #: The changes since the copy was made.
+        self.unsorted: list[Change] = []
+
+    def missed_by(self, watcher: Watcher) -> list[Change]:
+        name = watcher.prefix if watcher.key is None else watcher.key
+        first = bisect_left(self._sorted, name, key=_key_of)
+        end = bisect_left(self._sorted, True, first, key=lambda change: not watcher.wants(change.transition.key))
+        found = self._sorted[first:end] + [each for each in self.unsorted if watcher.wants(each.transition.key)]
+        return sorted((each for each in found if each.position > watcher.after), key=attrgetter("position"))
 
 
 class Changes:
     """The history of changes and all watchers of one node."""
 
-    def __init__(self, node: Replica, gaps: Counter) -> None:
+    def __init__(self, node: Replica, gaps: Counter, settings: Settings) -> None:
         self._node = node
         self._gaps = gaps
-        #: Recent changes. Each item is a *run* from one log entry: `(number of the first change, changes, total
-        #: length of their keys)`.
-        self._history: deque[tuple[int, Sequence[Transition], int]] = deque()
+        self.watches = Watches(settings)
+        #: Recent changes, oldest first.
+        self._history: deque[Run] = deque()
+        self._sorted_history: _SortedHistory | None = None
         self._history_changes = self._history_characters = 0
         #: The history contains every change after this position.
         self._kept_after: Position = (node.applied_index(), LAST_NUMBER)
         self._last: Position = self._kept_after
-        self._by_key: dict[str, list[Watcher]] = {}
-        self._by_prefix: dict[str, list[Watcher]] = {}
-        #: The lengths of the prefixes in `_by_prefix`.
-        self._prefix_lengths: frozenset[int] = frozenset()
-        self._count = 0
-        #: Limits the work that all watches together do in one iteration of the event loop.
-        self.loop_budget = LoopBudget(EVENTS_PER_SLICE_MAX)
-        #: Watched changes that wait for `_deliver`, oldest first.
+        self._by_key: dict[str, dict[Watcher, None]] = {}
+        self._by_prefix = _Prefixes()
+        #: Lets one watch resume per iteration of the event loop, because it may have missed the whole history.
+        self.resuming = LoopBudget(1)
+        #: Watched changes that wait for `_deliver`, oldest first, and the total length of their keys.
         self._undelivered: deque[Change] = deque()
+        self._undelivered_characters = 0
+        #: The first of these changes and the watchers that still lack it, if its delivery has begun.
+        self._delivering: Unread[Change] | None = None
+        self._receivers: dict[Watcher, None] = {}
         self._is_scheduled = False
         node.subscribe(TRANSITION_TOPIC, self._on_transitions)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
@@ -182,7 +221,7 @@ class Changes:
         node.subscribe(UNAVAILABLE_TOPIC, self._end)
 
     def __len__(self) -> int:
-        return self._count
+        return self.watches.count
 
     def now(self) -> Position:
         """Returns the position after the last entry that this node has applied."""
@@ -196,30 +235,29 @@ class Changes:
         Raises:
             ApiError: 429 if this node has too many watchers.
         """
-        if len(self) >= WATCHERS_MAX:
-            raise refused("quota", f"This node already has {WATCHERS_MAX} watchers; try another node.")
         now = self.now()
-        watcher = Watcher(key, prefix, now if since is None else since)
+        watcher = Watcher(self.watches, self._gaps, key, prefix, now if since is None else since)
         if since is not None and since < self._kept_after:
-            self._report_gap(watcher, now, "history")
+            watcher.report_gap(now, "history")
         elif since is not None and since < now:
-            for number, transitions, _ in self._history:
-                for change in _changes(number, transitions, watcher.wants):
-                    self._offer(watcher, change)
+            for change in self._missed_by(watcher):
+                watcher.offer(self._unread(change))
             watcher.offered = max(since, self._last)
-        self._join(watcher)
+        if key is None:
+            self._by_prefix.add(watcher)
+        else:
+            self._by_key.setdefault(key, {})[watcher] = None
         if self._node.closed is not None:
             watcher.end(self._node.closed)
         return watcher
 
-    def _join(self, watcher: Watcher) -> None:
-        self._count += 1
-        table, name = self._slot_of(watcher)
-        table.setdefault(name, []).append(watcher)
-        self._prefix_lengths = frozenset(map(len, self._by_prefix))
+    def _missed_by(self, watcher: Watcher) -> list[Change]:
+        if self._sorted_history is None:
+            self._sorted_history = _SortedHistory(self._history)
+        return self._sorted_history.missed_by(watcher)
 
-    def _slot_of(self, watcher: Watcher) -> tuple[dict[str, list[Watcher]], str]:
-        return (self._by_prefix, watcher.prefix) if watcher.key is None else (self._by_key, watcher.key)
+    def _unread(self, change: Change) -> Unread[Change]:
+        return Unread(self.watches, change, CHANGE_BYTES + getsizeof(change.transition.key))
 
     def begin(self, watcher: Watcher) -> None:
         """Starts the watcher at the current position. Call this only after a ReadIndex round has shown that this
@@ -241,31 +279,22 @@ class Changes:
         """
         if self.is_ahead(watcher):
             self.begin(watcher)
-            self._report_gap(watcher, watcher.after, "future")
+            watcher.report_gap(watcher.after, "future")
 
     def leave(self, watcher: Watcher) -> None:
-        self._count -= 1
-        table, name = self._slot_of(watcher)
-        table[name].remove(watcher)
-        if not table[name]:
-            del table[name]
-        self._prefix_lengths = frozenset(map(len, self._by_prefix))
+        watcher.close()
+        self._receivers.pop(watcher, None)
+        if watcher.key is None:
+            self._by_prefix.remove(watcher)
+        else:
+            _remove(self._by_key, watcher.key, watcher)
 
     def _watchers(self) -> Iterator[Watcher]:
-        for watchers in (*self._by_key.values(), *self._by_prefix.values()):
-            yield from watchers
+        return chain(*self._by_key.values(), *self._by_prefix.watchers.values())
 
-    def _watchers_of(self, key: str) -> Iterator[list[Watcher]]:
-        """Yields the lists of watchers of `key`. Needs one lookup per prefix length, not one per watcher."""
-        if key in self._by_key:
-            yield self._by_key[key]
-        for length in self._prefix_lengths:
-            of_prefix = self._by_prefix.get(key[:length]) if length <= len(key) else None
-            if of_prefix is not None:
-                yield of_prefix
-
-    def _is_watched(self, key: str) -> bool:
-        return next(self._watchers_of(key), None) is not None
+    def _watchers_of(self, key: str) -> list[dict[Watcher, None]]:
+        found = self._by_prefix.of(key)
+        return [self._by_key[key], *found] if key in self._by_key else found
 
     def _on_transitions(self, transitions: Sequence[Transition]) -> None:
         index, number = self._last
@@ -278,8 +307,12 @@ class Changes:
         self._history_changes += len(transitions)
         self._history_characters += characters
         self._forget_oldest()
-        if self._count:
-            self._queue([*_changes(number, transitions, self._is_watched)])
+        if self._sorted_history is not None:
+            self._sorted_history.unsorted += _changes(number, transitions)
+            if len(self._sorted_history.unsorted) > UNSORTED_MAX:
+                self._sorted_history = None
+        if self.watches.count:
+            self._queue([each for each in _changes(number, transitions) if self._watchers_of(each.transition.key)])
 
     def _forget_oldest(self) -> None:
         """Trims the history to its limits. A run stays in memory until all its changes are too old."""
@@ -299,11 +332,17 @@ class Changes:
         if not changes:
             return
         self._undelivered.extend(changes)
-        if len(self._undelivered) > UNDELIVERED_MAX:
-            self._undelivered.clear()
+        self._undelivered_characters += sum(map(len, map(_key_of, changes)))
+        if len(self._undelivered) > UNDELIVERED_MAX or self._undelivered_characters > KEY_CHARACTERS_MAX:
+            self._drop_undelivered()
             for watcher in self._watchers():
-                self._report_gap(watcher, self._last, "slow")
+                watcher.report_gap(self._last, "slow")
         self._schedule()
+
+    def _drop_undelivered(self) -> None:
+        self._undelivered.clear()
+        self._undelivered_characters = 0
+        self._delivering, self._receivers = None, {}
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
@@ -313,38 +352,34 @@ class Changes:
     def _deliver(self) -> None:
         """Delivers one batch of queued changes, oldest first, and schedules the next batch."""
         self._is_scheduled = False
-        delivered = 0
-        while self._undelivered and delivered < DELIVERED_PER_SLICE_MAX:
-            change = self._undelivered.popleft()
-            delivered += 1
-            for watchers in self._watchers_of(change.transition.key):
-                delivered += len(watchers)
-                for watcher in watchers:
-                    self._offer(watcher, change)
+        for _ in range(DELIVERED_PER_SLICE_MAX):
+            if not self._undelivered:
+                break
+            key = self._undelivered[0].transition.key
+            if self._delivering is None:
+                self._delivering = self._unread(self._undelivered[0])
+                self._receivers = dict.fromkeys(reversed([*chain(*self._watchers_of(key))]))
+            if self._receivers:
+                self._receivers.popitem()[0].offer(self._delivering)
+            if not self._receivers:
+                self._delivering = None
+                self._undelivered.popleft()
+                self._undelivered_characters -= len(key)
         if self._undelivered:
             self._schedule()
         elif self._node.closed is not None:
             self._end(self._node.closed)
 
-    def _offer(self, watcher: Watcher, change: Change) -> None:
-        if watcher.is_full:
-            self._report_gap(watcher, change.position, "slow")
-        else:
-            watcher.offer(change)
-
     def _on_restored(self, snapshot: SnapshotMeta) -> None:
         """Reports a gap after a snapshot was installed, because the changes that it covers are unknown."""
         self._history.clear()
         self._history_changes = self._history_characters = 0
-        self._undelivered.clear()
+        self._sorted_history = None
+        self._drop_undelivered()
         self._last = self._kept_after = (snapshot.index, LAST_NUMBER)
         for watcher in self._watchers():
             if watcher.after < self._kept_after:
-                self._report_gap(watcher, self._kept_after, "snapshot")
-
-    def _report_gap(self, watcher: Watcher, position: Position, reason: GapReason) -> None:
-        self._gaps.add()
-        watcher.report_gap(position, reason)
+                watcher.report_gap(self._kept_after, "snapshot")
 
     def _on_closed(self, error: RaftError) -> None:
         """Ends all watches. If changes are still queued, `_deliver` ends the watches after it has delivered them."""
@@ -356,8 +391,12 @@ class Changes:
             watcher.end(error)
 
 
-def _changes(number: int, transitions: Sequence[Transition], is_watched: Callable[[str], bool]) -> Iterator[Change]:
-    """Yields the watched changes of a run of transitions. `number` is the change number of the first transition."""
-    for ordinal, transition in enumerate(transitions, number):
-        if is_watched(transition.key):
-            yield Change((transition.index, ordinal), transition)
+def _changes(number: int, transitions: Sequence[Transition]) -> list[Change]:
+    """Returns the changes of a run of transitions. `number` is the change number of the first transition."""
+    return [Change((transition.index, ordinal), transition) for ordinal, transition in enumerate(transitions, number)]
+
+
+def _remove(table: dict[str, dict[Watcher, None]], name: str, watcher: Watcher) -> None:
+    del table[name][watcher]
+    if not table[name]:
+        del table[name]

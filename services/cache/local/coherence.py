@@ -60,8 +60,6 @@ class Coherence:
         #: The number of writes and removals of lines that this node has applied.
         self.changed_lines = 0
         self._sharers = Sharers()
-        #: The sharers have not changed after this log index.
-        self._sharers_index = 0
         #: The removed keys that other nodes may still serve, oldest first. A key is stored as its hash, because it
         #: may be long.
         self._removed: OrderedDict[int, Removal] = OrderedDict()
@@ -151,10 +149,6 @@ class Coherence:
         self.shared_reads += is_miss
         return is_miss
 
-    def shared_up_to(self, index: int) -> int:
-        """Returns the index whose release makes the applied entry `index` visible at all sharers."""
-        return index if self._sharers.nodes else min(index, self._sharers_index)
-
     def grant(self, key: str, version: int) -> None:
         """Lets this node serve `version` of `key`. Call this when the node's own write or fill has completed."""
         self.grant_all((key,), version)
@@ -240,7 +234,7 @@ class Coherence:
             self._held.forget_responses()
 
     def _load_sharers(self) -> None:
-        self._sharers, self._sharers_index = self.store.sharers, self._node.applied_index()
+        self._sharers = self.store.sharers
         self._update_sharing()
 
     def _update_sharing(self) -> None:

@@ -4,19 +4,20 @@ Each event has all current holders, so a client never needs an earlier event. Th
 these holders. A client that resumes at another node therefore gets an event only if they have changed.
 """
 
-import asyncio
-from collections import deque
 from collections.abc import AsyncGenerator
-from contextlib import suppress
 from hashlib import blake2b
+from operator import attrgetter
+from sys import getsizeof
 
+from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.errors import NotKnownToAll, RaftError
 from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import from_raft, refused
+from mufakat_server.services.base.api.errors import from_raft
 from mufakat_server.services.base.api.operation import Event
+from mufakat_server.services.base.api.watches import Unread, Watch, Watches
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..answers import Holders, WatchedHolder
@@ -24,29 +25,56 @@ from ..replicated.machine import LockMachine
 from ..replicated.queries import Holding
 from ..replicated.records import MODES
 
-#: Maximum number of watches per node.
-WATCHES_MAX = 10_000
-#: Maximum number of unsent events of a watch. Above it, the oldest is dropped.
+#: Maximum number of unsent events of a watch. Above it, the watch skips to the current holders.
 BUFFERED_MAX = 1_000
-#: Idle time after which a heartbeat is sent.
-HEARTBEAT_SECONDS = 10.0
+#: Memory of an unsent event, and of each of its holds, without their texts. Both are rounded up.
+HOLDING_BYTES, HOLD_BYTES = 200, 400
+
+_TEXTS = [attrgetter(field) for field in ("key", "owner", "period", "value")]
 
 
-class Watch:
-    def __init__(self) -> None:
-        self.unsent: deque[Holding] = deque(maxlen=BUFFERED_MAX)
-        self.woken = asyncio.Event()
-        #: The reason why this node can no longer report changes.
-        self.error: RaftError | None = None
+class LockWatch(Watch[Holding]):
+    __slots__ = ("_is_skipping", "current", "position")
+
+    def __init__(self, watches: Watches, key: str, since: str | None, current: Holding) -> None:
+        super().__init__(watches, key, since)
+        #: The latest holders. Their holds are part of the state machine, so they need no memory of their own.
+        self.current = current
+        #: The position of the client's last event.
+        self.position = since
+        #: True if `current` is the next event, instead of the unread changes.
+        self._is_skipping = False
+
+    @property
+    def has_news(self) -> bool:
+        return self._is_skipping or self.size > 0
+
+    def offer(self, change: Unread[Holding]) -> None:
+        self.current = change.item
+        if self.size >= BUFFERED_MAX:
+            self.on_overflow()
+        elif not self._is_skipping:
+            self.add(change)
+
+    def on_overflow(self) -> None:
+        self.clear()
+        self._is_skipping = True
+
+    def take(self, key: str) -> list[Event]:
+        """Returns the next event, or none if the client already knows its holders."""
+        event = _event_of(key, self.current if self._is_skipping else self.pop())
+        self._is_skipping = False
+        previous, self.position = self.position, event.position
+        return [] if event.position == previous else [event]
 
 
 class LockWatches:
     """The watches of one node."""
 
-    def __init__(self, node: Replica[LockMachine]) -> None:
+    def __init__(self, node: Replica[LockMachine], settings: Settings) -> None:
         self._node = node
-        self._by_key: dict[str, list[Watch]] = {}
-        self.count = 0
+        self._by_key: dict[str, dict[LockWatch, None]] = {}
+        self.all = Watches(settings)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         node.subscribe(CLOSED_TOPIC, self._end_all)
         node.subscribe(UNAVAILABLE_TOPIC, self._end_all)
@@ -65,36 +93,42 @@ class LockWatches:
         if self._node.machine.version == VERSION_0:
             # The upgrade from this version replaces the state machine without an event.
             raise NotKnownToAll()
-        if self.count >= WATCHES_MAX:
-            raise refused("quota", f"This node has {WATCHES_MAX} lock watches; try another node or retry later.")
-        watch = Watch()
-        watch.unsent.append(machine.holding(key))
+        watch = LockWatch(self.all, key, since, machine.holding(key))
+        watch.offer(self._unread(watch.current))
         machine.observe(self._by_key, self._on_changed)
         # A watch may outlive this state machine, and must not keep it in memory.
         del machine
-        self._by_key.setdefault(key, []).append(watch)
-        self.count += 1
+        self._by_key.setdefault(key, {})[watch] = None
         try:
             yield []
-            while watch.unsent or watch.error is None:
-                if not watch.unsent:
-                    if not await _wait(watch):
+            while watch.has_news or watch.ended is None:
+                if watch.has_news:
+                    # Take an event only when it can be sent at once. Until then it counts against `watch_bytes_max`.
+                    await call.wait_credit()
+                    await self.all.sending.wait(1 + len(watch.current[0]))
+                    await call.wait_writable()
+                    if events := watch.take(key):
+                        yield events
+                else:
+                    await watch.wait(call)
+                    if not watch.has_news and watch.ended is None:
                         yield []
-                elif (event := _event_of(key, watch.unsent.popleft())).position != since:
-                    since = event.position
-                    yield [event]
-                    await asyncio.sleep(0)
-            raise from_raft(watch.error) or watch.error
+            raise from_raft(watch.ended) or watch.ended
         finally:
-            self.count -= 1
-            self._by_key[key].remove(watch)
+            watch.close()
+            del self._by_key[key][watch]
             if not self._by_key[key]:
                 del self._by_key[key]
 
+    def _unread(self, holding: Holding) -> Unread[Holding]:
+        holds, _ = holding
+        texts = sum(sum(map(getsizeof, map(text_of, holds))) for text_of in _TEXTS)
+        return Unread(self.all, holding, HOLDING_BYTES + HOLD_BYTES * len(holds) + texts)
+
     def _on_changed(self, key: str, holding: Holding) -> None:
+        change = self._unread(holding)
         for watch in self._by_key.get(key, ()):
-            watch.unsent.append(holding)
-            watch.woken.set()
+            watch.offer(change)
 
     def _on_restored(self, _: object) -> None:
         """A snapshot replaces the state machine, and may skip changes."""
@@ -106,17 +140,7 @@ class LockWatches:
     def _end_all(self, error: RaftError) -> None:
         for watches in self._by_key.values():
             for watch in watches:
-                watch.error = error
-                watch.woken.set()
-
-
-async def _wait(watch: Watch) -> bool:
-    """Returns False if nothing has happened for `HEARTBEAT_SECONDS`."""
-    watch.woken.clear()
-    with suppress(TimeoutError):
-        async with asyncio.timeout(HEARTBEAT_SECONDS):
-            await watch.woken.wait()
-    return watch.woken.is_set()
+                watch.end(error)
 
 
 def _event_of(key: str, holding: Holding) -> Event:

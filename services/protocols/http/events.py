@@ -60,11 +60,15 @@ async def stream_events(
 
 
 def _encoded(events: list[Event]) -> bytes:
-    """Encodes the events. The JSON has no raw newlines, so each event needs only one `data` line."""
+    """Encodes the events. The JSON has no raw newlines, so each event needs only one `data` line.
+
+    Empties the list, because an idle watch would otherwise keep its last events in memory.
+    """
     data = bytearray()
     for event in events:
         position = f"id: {event.position}\n" if event.position else ""
         data += f"{position}event: {event.name}\ndata: ".encode() + encode(event.data) + b"\n\n"
+    events.clear()
     return bytes(data)
 
 

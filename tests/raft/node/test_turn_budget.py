@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.raft import RaftCore
@@ -127,7 +128,7 @@ def cache() -> Alone:
     Coherence(replica, metrics)
     withheld = Invalidations(replica, metrics.cache_invalidation_wait_seconds.labels())
     replica.service = ServiceHooks(count_waiting=lambda: 0, withheld=withheld)
-    Changes(replica, metrics.cache_watch_gaps_total.labels())
+    Changes(replica, metrics.cache_watch_gaps_total.labels(), Settings())
     return replica
 
 

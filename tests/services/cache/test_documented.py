@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.cache import bodies, watching
+from mufakat_server.services.base.api import watches
+from mufakat_server.services.cache import bodies
 from mufakat_server.services.cache.local import change_feed
 from mufakat_server.services.cache.replicated import commands
 from mufakat_server.services.cache.replicated.directory import TRANSITIONS, Event, State
@@ -25,7 +26,7 @@ WORDS = " ".join(TEXT.split())
         f"for `lease_ttl` ({commands.LEASE_MS_DEFAULT // 1000} s) of cluster time",
         f"did not take {change_feed.BUFFER_MAX:,} changes in time",
         f"more than the last {change_feed.HISTORY_MAX:,} changes at this node",
-        f"after {watching.HEARTBEAT_SECONDS:.0f} s of silence",
+        f"after {watches.HEARTBEAT_SECONDS:.0f} s of silence",
         f"takes nothing for {events.STALL_SECONDS_MAX:.0f} s is disconnected",
     ],
 )

@@ -5,15 +5,19 @@ import json
 import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
 from operator import itemgetter
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from aiohttp import ClientResponse
 
+from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.errors import NoLeader, NoQuorum, Stopping, StorageFailed
+from mufakat_server.services.base.api import watches
 from mufakat_server.services.cache import watching
 from mufakat_server.services.cache.local import change_feed
 from mufakat_server.services.cache.local.change_feed import LAST_NUMBER, Changes, Gap
@@ -244,7 +248,7 @@ async def test_client_that_does_not_read_is_disconnected(cluster, monkeypatch, c
 
 
 async def test_a_silent_stream_has_heartbeats(cluster, monkeypatch):
-    monkeypatch.setattr(watching, "HEARTBEAT_SECONDS", 0.02)
+    monkeypatch.setattr(watches, "HEARTBEAT_SECONDS", 0.02)
     async with watch(cluster, "key=k") as stream:
         assert await stream.block() == {"": "heartbeat"}
 
@@ -284,13 +288,16 @@ async def test_websocket_watch_ends_with_503_when_the_node_stops(cluster, is_beg
     assert (told[-1][1], told[-1][2]["reason"]) == (503, "stopping")
 
 
-async def test_watchers_are_counted_limited_and_removed_on_disconnect(cluster, monkeypatch):
-    monkeypatch.setattr(change_feed, "WATCHERS_MAX", 3)
+async def test_watchers_are_counted_limited_and_removed_on_disconnect(cluster):
+    hub(cluster).watches.settings = replace(hub(cluster).watches.settings, watchers_max=3)
     async with watch(cluster, "key=k"), watch(cluster, "key=k"), watch(cluster, "prefix=k"):
         assert cluster.metric("cache_watching") == 3
-        assert (await cluster.get("/cache/watch?key=k", status=429))["reason"] == "quota"
+        rejection = await cluster.get("/cache/watch?key=k", status=429)
 
+    assert itemgetter("reason", "limit", "limit_value")(rejection) == ("quota", "node_watchers_max", 3)
+    assert "MUFAKAT_WATCHERS_MAX" in rejection["detail"]
     await eventually(lambda: len(hub(cluster)) == 0)
+    await cluster.get(f"/cache/watch?prefix={'k' * 3072}", status=429)
 
 
 async def test_invalid_watch_query_is_rejected(cluster):
@@ -314,7 +321,7 @@ def written(index: int, count: int = 1) -> list[Any]:
 def test_position_from_before_a_restore_is_reported_as_a_gap(node):
     """A restored group continues at higher positions, so a client with an older position has missed changes."""
     node.log.index = 1_000_000
-    hub = Changes(node, Counter())
+    hub = Changes(node, Counter(), Settings())
 
     watcher = hub.watch(key="k", prefix="", since=(500, 0))
 
@@ -326,7 +333,7 @@ def test_position_from_before_a_restore_is_reported_as_a_gap(node):
 async def test_slow_watcher_gets_a_gap_and_then_new_changes(node, monkeypatch):
     monkeypatch.setattr(change_feed, "BUFFER_MAX", 3)
     gaps = Counter()
-    hub = Changes(node, gaps)
+    hub = Changes(node, gaps, Settings())
     watcher = hub.watch(key="k", prefix="", since=None)
 
     for index in range(1, 6):
@@ -341,7 +348,7 @@ async def test_buffers_stay_bounded_with_a_slow_watcher(node, monkeypatch):
     """This covers the watcher's buffer, the history and the changes that are not dispatched yet."""
     for bound in ("BUFFER_MAX", "HISTORY_MAX", "UNDELIVERED_MAX"):
         monkeypatch.setattr(change_feed, bound, 10)
-    hub = Changes(node, Counter())
+    hub = Changes(node, Counter(), Settings())
     watcher = hub.watch(key="k", prefix="", since=None)
 
     for index in range(1, 1000):
@@ -350,20 +357,21 @@ async def test_buffers_stay_bounded_with_a_slow_watcher(node, monkeypatch):
     await eventually(lambda: not hub._undelivered)
 
     assert isinstance(watcher.take(1)[0], Gap)
-    assert len(watcher._waiting) <= 10
+    assert watcher.size <= 10
     assert len(hub._history) == 10
 
 
 async def test_cancellation_wins_over_a_simultaneous_change(node):
     """A watch must end when its client disconnects, even if a change arrives at the same moment."""
-    hub = Changes(node, Counter())
+    hub = Changes(node, Counter(), Settings())
     watcher = hub.watch(key="k", prefix="", since=None)
-    waiting = asyncio.create_task(watcher.wait_for_changes(60))
+    waiting = asyncio.create_task(watcher.wait(SimpleNamespace(stays_connected=False)))
     await asyncio.sleep(0)
 
+    news = watcher._news
     hub._on_transitions(written(1))
     await asyncio.sleep(0)
-    assert watcher._news is not None and watcher._news.done()
+    assert news.done()
     waiting.cancel()
 
     with pytest.raises(asyncio.CancelledError):
@@ -373,10 +381,10 @@ async def test_cancellation_wins_over_a_simultaneous_change(node):
 async def test_apply_cost_is_independent_of_the_number_of_watchers(node, monkeypatch):
     """Applying 100 changes touches none of the 500 watchers. Dispatch follows in bounded batches."""
     offers: list[int] = []
-    offer = Changes._offer
-    monkeypatch.setattr(Changes, "_offer", lambda *offered: (offers.append(1), offer(*offered)))
+    offer = change_feed.Watcher.offer
+    monkeypatch.setattr(change_feed.Watcher, "offer", lambda *offered: (offers.append(1), offer(*offered)))
     monkeypatch.setattr(change_feed.Watcher, "wants", None)
-    hub = Changes(node, Counter())
+    hub = Changes(node, Counter(), Settings())
     watchers = [hub.watch(key=None, prefix="", since=None) for _ in range(500)]
 
     for number in range(100):
@@ -395,7 +403,7 @@ async def test_apply_cost_is_independent_of_the_number_of_watchers(node, monkeyp
 
 async def test_changes_of_one_entry_are_numbered_across_event_batches(node):
     """All nodes must use the same numbers, so that a watcher can resume on another node in the middle of an entry."""
-    hub = Changes(node, Counter())
+    hub = Changes(node, Counter(), Settings())
     watcher = hub.watch(key="k", prefix="", since=None)
 
     for run in (written(1, 2), written(1), written(2)):
@@ -411,7 +419,7 @@ async def test_position_older_than_the_history_gets_a_gap_and_then_new_changes(n
     """The history can end in the middle of an entry. A watcher that resumes at its start gets all of it."""
     for bound in ("BUFFER_MAX", "HISTORY_MAX"):
         monkeypatch.setattr(change_feed, bound, 3)
-    hub = Changes(node, Counter())
+    hub = Changes(node, Counter(), Settings())
     for node.log.index in (1, 2, 3):
         hub._on_transitions(written(node.log.index, 2))
 
@@ -423,27 +431,92 @@ async def test_position_older_than_the_history_gets_a_gap_and_then_new_changes(n
     assert [each.position for each in await eventually(lambda: late.take(10))] == [(4, 0)]
 
 
-async def test_length_of_the_keys_limits_the_history_and_the_unread_changes(node, monkeypatch):
+async def test_length_of_the_keys_limits_the_history_and_the_undelivered_changes(node, monkeypatch):
     monkeypatch.setattr(change_feed, "KEY_CHARACTERS_MAX", 300)
-    hub = Changes(node, Counter())
-    slow, fast = (hub.watch(key=None, prefix="", since=None) for _ in range(2))
+    hub = Changes(node, Counter(), Settings())
+    watcher = hub.watch(key=None, prefix="", since=None)
 
-    for index in range(1, 6):
-        hub._on_transitions([SimpleNamespace(key="k" * 100, index=index)])
-        await eventually(lambda: not hub._undelivered)
-        assert fast.take(10)[0].transition.index == index
-    node.log.index = 5
+    for node.log.index in range(1, 6):
+        hub._on_transitions([SimpleNamespace(key="k" * 100, index=node.log.index)])
+    await eventually(lambda: not hub._undelivered)
 
-    gap, change = slow.take(10)
+    gap, change = watcher.take(10)
     assert (gap, change.position) == (Gap((4, 0), "slow"), (5, 0))
     assert hub.watch(key=None, prefix="", since=(1, 0)).take(10)[0].reason == "history"
     assert hub.watch(key=None, prefix="", since=(2, 0)).size == 3
 
 
-def test_gap_covers_a_change_that_is_delivered_after_it():
-    watcher = change_feed.Watcher(None, "", (1, 0))
-    watcher.report_gap((24, change_feed.LAST_NUMBER), "history")
+async def test_stalled_watchers_share_one_limit_of_bytes_and_do_not_harm_a_reader(node):
+    hub = Changes(node, Counter(), Settings(watch_bytes_max=10_000))
+    reader, *stalled = (hub.watch(key=None, prefix="", since=None) for _ in range(21))
 
-    watcher.offer(SimpleNamespace(position=(24, 0), transition=SimpleNamespace(key="k")))
+    for index in range(1, 100):
+        hub._on_transitions(written(index, 2))
+        hub._deliver()
+        assert hub.watches.unread_bytes <= 10_000
+        assert [each.position for each in reader.take(10)] == [(index, 0), (index, 1)]
+
+    assert {watcher.take(1)[0].reason for watcher in stalled} == {"slow"}
+    for watcher in stalled:
+        hub.leave(watcher)
+    assert hub.watches.unread_bytes == 0
+
+
+async def test_one_change_reaches_many_watchers_in_slices(node, monkeypatch):
+    """A watcher that leaves between two slices gets nothing."""
+    monkeypatch.setattr(change_feed, "DELIVERED_PER_SLICE_MAX", 2)
+    hub = Changes(node, Counter(), Settings())
+    watchers = [hub.watch(key="k", prefix="", since=None) for _ in range(5)]
+
+    hub._on_transitions(written(1))
+    await asyncio.sleep(0)
+    assert [each.size for each in watchers] == [1, 1, 0, 0, 0]
+    hub.leave(watchers[3])
+    await asyncio.sleep(0)
+
+    assert [each.size for each in watchers] == [1, 1, 1, 0, 1]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_resumed_watcher_gets_what_a_scan_of_all_changes_finds(node, seed, monkeypatch):
+    monkeypatch.setattr(change_feed, "UNSORTED_MAX", 5)
+    random, changes = Random(seed), []
+    hub = Changes(node, Counter(), Settings())
+
+    def name() -> str:
+        return "".join(random.choices("ab", k=random.randrange(4)))
+
+    for node.log.index in range(1, 60):
+        run = [SimpleNamespace(key=name(), index=node.log.index) for _ in range(random.randint(1, 3))]
+        hub._on_transitions(run)
+        changes += [((each.index, number), each.key) for number, each in enumerate(run)]
+        since, _ = random.choice(changes)
+        watcher = hub.watch(key=random.choice([name(), None]), prefix=name(), since=since)
+
+        missed = [position for position, key in changes if position > since and watcher.wants(key)]
+        assert [each.position for each in watcher.take(1_000)] == missed
+        hub.leave(watcher)
+
+
+def test_resuming_does_not_read_the_whole_history(node, monkeypatch):
+    hub = Changes(node, Counter(), Settings())
+    for node.log.index in range(1, 1_001):
+        hub._on_transitions(written(node.log.index))
+    asked = []
+    monkeypatch.setattr(change_feed.Watcher, "wants", lambda _, key: asked.append(key))
+
+    hub.watch(key="a", prefix="", since=(1, 0))
+
+    assert len(asked) <= 10
+
+
+def test_gap_covers_a_change_that_is_delivered_after_it(node):
+    hub = Changes(node, Counter(), Settings())
+    watcher = hub.watch(key=None, prefix="", since=(1, 0))
+    watcher.report_gap((24, LAST_NUMBER), "history")
+
+    watcher.offer(hub._unread(change_feed.Change((24, 0), SimpleNamespace(key="k"))))
 
     assert watcher.size == 0
+    assert watcher.take(10, until=(5, 0)) == [Gap((5, 0), "history")]
+    assert watcher.take(10) == [Gap((24, LAST_NUMBER), "history")]

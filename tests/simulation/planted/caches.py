@@ -195,7 +195,7 @@ BUGS = (
     Bug(
         "watch_goes_on_from_now",
         f"{_CHANGES}.watch",
-        "in self._history:\n",
+        "in self._missed_by(watcher):\n",
         "in ():\n",
         group="cache",
         symptom="a watcher that comes again misses changes",
@@ -210,8 +210,8 @@ BUGS = (
     ),
     Bug(
         "slow_watcher_loses_changes",
-        f"{_CHANGES}._offer",
-        '            self._report_gap(watcher, change.position, "slow")\n',
+        "services.cache.local.change_feed:Watcher.offer",
+        "            self.on_overflow()\n",
         "            pass\n",
         group="cache",
         symptom="a watcher that reads late misses changes and is not told so",

@@ -31,6 +31,7 @@ class _Stream(Protocol):
     def is_disconnected(self) -> bool: ...
     def on_disconnect(self, do: Callable[[], None]) -> None: ...
     def quota_of(self, group: str) -> ClientQuota: ...
+    async def wait_writable(self) -> None: ...
 
 
 class StreamCall(Call[MachineT]):
@@ -93,6 +94,9 @@ class StreamCall(Call[MachineT]):
         if not count:
             raise refused("stopping")
         return count
+
+    async def wait_writable(self) -> None:
+        await self._stream.wait_writable()
 
     @property
     def connection_state(self) -> Parts:

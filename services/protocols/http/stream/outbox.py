@@ -6,12 +6,13 @@ for it. If a response cannot be delivered, its optional undo hook runs, for exam
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 
 from aiohttp import WSMsgType, web
 
-from mufakat_server.common.shielding import shield
+from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.services.base.api.call import CREDIT_MAX
 from mufakat_server.services.base.api.errors import refused
 
@@ -40,8 +41,8 @@ class Outbox:
     """
 
     __slots__ = (
-        "_answers", "_bytes", "_drained", "_has_gone", "_large", "_on_overflow", "_request", "_socket", "_transport",
-        "_writing",
+        "_answers", "_bytes", "_has_gone", "_is_waking", "_large", "_on_overflow", "_paused", "_request", "_socket",
+        "_transport", "_writing",
     )  # fmt: skip
 
     def __init__(
@@ -64,8 +65,10 @@ class Outbox:
         self._large: list[LargeResponse] = []
         #: The writer task. It exists only while there is data to write.
         self._writing: asyncio.Task[None] | None = None
-        #: Completes when the buffer has drained enough for `wait_capacity` to return.
-        self._drained: asyncio.Future[None] | None = None
+        #: The callers of `wait_capacity`, oldest first, or None.
+        self._paused: deque[asyncio.Future[None]] | None = None
+        #: True while `_wake_paused` is scheduled.
+        self._is_waking = False
 
     def send(self, answer: bytes, undo: Undo | None = None) -> None:
         """Queues a response. It is sent together with the other responses of this loop iteration."""
@@ -102,9 +105,24 @@ class Outbox:
     async def wait_capacity(self) -> None:
         """Waits until the buffer has drained. Streaming operations call this between batches of events."""
         while self._bytes > HIGH_WATER_BYTES:
-            if self._drained is None or self._drained.done():
-                self._drained = asyncio.get_running_loop().create_future()
-            await shield(self._drained)
+            drained = asyncio.get_running_loop().create_future()
+            self._paused = self._paused or deque()
+            self._paused.append(drained)
+            await drained
+
+    def _wake_paused(self) -> None:
+        """Wakes a few paused operations per loop iteration. Most of thousands would find the buffer full again."""
+        self._is_waking = False
+        if not self._paused or self._bytes > HIGH_WATER_BYTES:
+            return
+        for _ in range(min(len(self._paused), WAKEUP_BUDGET)):
+            if not (drained := self._paused.popleft()).done():
+                drained.set_result(None)
+        if self._paused:
+            self._is_waking = True
+            asyncio.get_running_loop().call_soon(self._wake_paused)
+        else:
+            self._paused = None
 
     async def flush(self) -> None:
         """Waits until all responses are written or the connection fails."""
@@ -171,8 +189,8 @@ class Outbox:
             is_delivered = was_connected
         finally:
             self._bytes -= size
-            if self._drained is not None and not self._drained.done() and self._bytes <= HIGH_WATER_BYTES:
-                self._drained.set_result(None)
+            if self._paused and not self._is_waking:
+                self._wake_paused()
             if not is_delivered:
                 for undo in undos:
                     undo()

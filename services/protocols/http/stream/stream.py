@@ -162,6 +162,9 @@ class Stream:
             quota = self._quotas[group] = ClientQuota(self.context.sharing, self._asker)
         return quota
 
+    async def wait_writable(self) -> None:
+        await self._outbox.wait_capacity()
+
     def notify(self, body: Any) -> None:
         """Sends a message that belongs to no request."""
         self._outbox.send(encode_response(SOCKET_ID, EVENT_STATUS, body))
@@ -452,6 +455,9 @@ class Stream:
                             raise refused("stopping")
                         payload = {"event": event.name, "position": event.position, "data": event.data}
                         self._outbox.send(encode_response(asked.id, EVENT_STATUS, payload))
+                        del event, payload
+                    # Otherwise each idle subscription would keep its last events in memory.
+                    batch.clear()
                     await self._outbox.wait_capacity()
             return {"ok": True}
         finally:
