@@ -347,6 +347,9 @@ class Cache:
 
         Args:
             since: the `position` of a change after which to resume.
+
+        Raises:
+            Overloaded: no node had room for the watch within the client's timeout, also after a failover.
         """
         what = {"prefix": self._prefix} if key is None else {"key": self._name(key)}
         watching = _Watching(self._client, what, since)

@@ -335,6 +335,7 @@ class Lock:
 
         Raises:
             ValueError: this object has several keys.
+            Overloaded: no node had room for the watch within the client's timeout, also after a failover.
         """
         if len(self.keys) > 1:
             raise ValueError("`watch` takes one lock; watch each key separately.")

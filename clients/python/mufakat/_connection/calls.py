@@ -4,6 +4,7 @@
     503, connection refused   not executed: retry
     504, connection lost      possibly executed: retry with the same key
     429                       not executed: retry after the delay that the node requests
+    429 from a full node      not executed: first try the other nodes, without a delay
     other errors              raise the matching exception
     timeout                   raise OutcomeUnknown if possibly executed, else Unavailable or Overloaded
 
@@ -43,6 +44,8 @@ WAIT_SECONDS_MIN = 0.001
 WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
 #: After a response with one of these statuses, the request may have been executed.
 UNKNOWN_STATUSES = (499, 500, 504)
+#: These limits apply to each node separately.
+NODE_LIMITS = ("node_watchers_max", "node_waiting_max")
 #: A busy cluster stores a key with this prefix for two minutes instead of ten, and evicts it before other keys.
 AUTOMATIC_PREFIX = "~auto."
 #: A request with such a key is repeated for at most this long. The rest is a margin for delayed requests.
@@ -64,6 +67,8 @@ class FailedAttempt:
     sent_s: float = 0.0
     #: Time that the node took to reject the request.
     took_s: float = 0.0
+    #: The address of the node, if it is *full*: it has no room for another waiting request, but other nodes may.
+    full_node: str | None = None
 
 
 class Calls:
@@ -194,10 +199,17 @@ class Calls:
         is_unknown = is_in_flight = False
         #: The last response that has reported a lost majority. It explains more than a refused connection.
         no_majority: FailedAttempt | None = None
+        full_nodes: set[str] = set()
         try:
             async with asyncio.timeout_at(until_s):
                 for attempt in count(1):
-                    if tried is not None:
+                    other = None
+                    if tried is not None and tried.full_node and tried.error.reason not in final:
+                        full_nodes.add(tried.full_node)
+                        other = await self.nodes.find_other(group, full_nodes)
+                    if tried is not None and other is None:
+                        # A full node may have room after the pause.
+                        full_nodes.clear()
                         is_unknown |= tried.is_unknown
                         if tried.is_unknown and key is not None:
                             expires_s = min(expires_s, tried.sent_s + _repeat_seconds(operation, key, body, wait))
@@ -214,7 +226,7 @@ class Calls:
                         if self.nodes.is_closed:
                             break
                     try:
-                        link = self.nodes.chosen(group) or await self.nodes.find(group)
+                        link = other or self.nodes.chosen(group) or await self.nodes.find(group)
                     except Unreachable as error:
                         tried = FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({error})."))
                         continue
@@ -273,7 +285,9 @@ class Calls:
         status, body = answer
         if status in (408, 429):
             pause_s = float(body.get("retry_after_s", 1))
-            return FailedAttempt(error_of(body), pause_s=pause_s)
+            # Release 0.3.0 does not name the limit.
+            is_full = body.get("limit") in NODE_LIMITS or "; try another node" in body.get("detail", "")
+            return FailedAttempt(error_of(body), pause_s=pause_s, full_node=link.address if is_full else None)
         if (is_unknown := status in UNKNOWN_STATUSES) or status == 503:
             self.nodes.avoid(group, link)
             return FailedAttempt(Unavailable(body["detail"], reason=body["reason"]), is_unknown=is_unknown)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from io import BytesIO
 from typing import Any, NamedTuple
@@ -91,6 +91,8 @@ class Sessions:
         self.polls_max: int = polling.connector.limit if polling.connector else 0
         #: Number of requests that have a connection of that pool, or wait for one.
         self._polls = 0
+        #: Number of watches among these requests.
+        self._watches = 0
         self._has_warned = False
 
     @property
@@ -108,6 +110,18 @@ class Sessions:
             yield
         finally:
             self._polls -= 1
+
+    @contextmanager
+    def counting_watch(self) -> Iterator[None]:
+        """Raises `Ended` if watches have all connections. They do not end, so a further one would wait forever."""
+        if 0 < self.polls_max <= self._watches:
+            raise Ended(too_many_waiting("http_waiting_max", self.polls_max, _POLLS_ADVICE))
+        self._watches += 1
+        try:
+            with self.counting_poll():
+                yield
+        finally:
+            self._watches -= 1
 
 
 class Health(NamedTuple):
@@ -297,9 +311,14 @@ class HttpLink:
     async def _watched(
         self, events: HttpEvents, operation: str, body: Mapping[str, Any]
     ) -> AsyncIterator[dict[str, Any]]:
+        events.is_unanswered = True
         try:
-            with self._sessions.counting_poll():
-                async with self.request(operation, body, {}, waits=True) as response:
+            with self._sessions.counting_watch():
+                async with AsyncExitStack() as stack:
+                    # A frozen node accepts the connection, but never responds.
+                    async with self._while_alive(SILENT_SECONDS):
+                        response = await stack.enter_async_context(self.request(operation, body, {}, waits=True))
+                    events.is_unanswered = False
                     if response.status != 200:
                         raise Ended(Answer(response.status, self._read(await response.read())))
                     async for event in _server_sent(response, partial(self.note_health, is_sick=True)):

@@ -89,6 +89,8 @@ class Events:
         self.operation = operation
         #: True after `move`. The end of the subscription is then no failure.
         self.is_moving: bool = False
+        #: True while it is certain that the node has not accepted the subscription yet.
+        self.is_unanswered: bool = False
         self._on_late = on_late
         self._buffer: deque[dict[str, Any]] = deque()
         self._end: Exception | None = None

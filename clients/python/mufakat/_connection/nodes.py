@@ -150,6 +150,21 @@ class Nodes:
             raise Unreachable("the client was closed")
         return finding.result()
 
+    async def find_other(self, group: str, tried: set[str]) -> Link | None:
+        """Connects to a node of the group whose address is not in `tried`. Returns None if none can be reached.
+
+        The group keeps its current node, so other requests are not affected. Adds unreachable nodes to `tried`.
+        """
+        while not self.is_closed and (left := [it for it in self._candidates(group) if it.address not in tried]):
+            node = left[0]
+            if node.link is None or not node.link.is_open:
+                # Other callers share this task. `asyncio.wait` leaves it running if this caller is cancelled.
+                await asyncio.wait({self._connect(node)})
+            if (link := node.link) is not None and link.is_open and group in link.groups:
+                return link
+            tried.add(node.address)
+        return None
+
     def avoid(self, group: str, failed: Connection) -> None:
         """Marks the node as failed, so that the next request to the group uses another node."""
         node = self._nodes[failed.address]

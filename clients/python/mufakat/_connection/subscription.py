@@ -1,4 +1,7 @@
-"""A subscription (`queue.consume` or a watch) that moves to another node when its node fails or is sick."""
+"""A subscription (`queue.consume` or a watch) that moves to another node when its node fails, is sick or is full.
+
+A full node rejects only further subscriptions. So the client's calls and its other subscriptions stay there.
+"""
 
 from __future__ import annotations
 
@@ -9,16 +12,18 @@ from itertools import count
 from typing import Any
 
 from ..backoff import BETWEEN_CALLS
-from ..errors import Unavailable
+from ..errors import MufakatError, Unavailable
 from .calls import Calls, FailedAttempt
 from .link import Ended, Events, NodeLost, OnLate, Unreachable
-from .nodes import Link
+from .nodes import Link, Nodes
 
 #: A subscription counts as established after its first event, or after this time without an error. Within this time,
 #: a rejection would have arrived, and a node that does not respond would have been detected.
 BEGUN_SECONDS = 4.0
 #: A warning is logged if no node accepts the subscription for this time. A normal election is shorter.
 OUTAGE_SECONDS = 5.0
+#: Limits of one connection or one client. A subscription treats them like the limit of a full node.
+CLIENT_LIMITS = ("stream_waiting_max", "http_waiting_max")
 
 logger = logging.getLogger("mufakat")
 
@@ -57,15 +62,19 @@ class Subscription:
 
         Raises:
             Unavailable: the subscription was not established within the call timeout, or the client was closed.
-            Overloaded: a limit left no room for the subscription within the call timeout.
+            Overloaded: no node had room within the call timeout. An established consumer keeps retrying instead,
+                because its messages wait in the queue, and an error would end its running jobs.
             MufakatError: the cluster rejected the subscription.
         """
         loop = asyncio.get_running_loop()
         until_s = loop.time() + self._calls.seconds
+        search: _Search | None = None
+        other: Link | None = None
         for attempt in count(1):
             try:
                 if self._events is None:
-                    self._link = self._calls.nodes.chosen(self._group) or await self._calls.nodes.find(self._group)
+                    nodes = self._calls.nodes
+                    self._link = other or nodes.chosen(self._group) or await nodes.find(self._group)
                     self._events = self._link.subscribe(self._operation, self._body(), self._credit(), self._on_late)
                     self._subscribed_s = loop.time()
                     self._outage.on_subscribed()
@@ -77,19 +86,27 @@ class Subscription:
                 is_moving = self._events is not None and self._events.is_moving
                 tried = None if is_moving else self._classify(trouble)
             # A busy node or client may take long for a rejection. That must not look like a working subscription.
-            is_rejected = tried is not None and tried.error.facts.get("limit") == "stream_waiting_max"
-            if self._events is not None and not is_rejected and loop.time() - self._subscribed_s >= BEGUN_SECONDS:
-                self._has_begun = True
+            is_full = tried is not None and (tried.full_node or tried.error.facts.get("limit") in CLIENT_LIMITS)
+            may_have_worked = self._events is not None and not self._events.is_unanswered and not is_full
+            if may_have_worked and loop.time() - self._subscribed_s >= BEGUN_SECONDS:
+                self._has_begun, search = True, None
                 self._outage.end()
-            self._link = self._events = None
+            search = search or _Search(self._calls.nodes, self._group)
+            link, self._link, self._events = self._link, None, None
+            if tried is not None and is_full:
+                search.on_full(tried.error)
+            other = await search.after(link)
             if self._calls.nodes.is_closed:
                 # Report the shutdown, even if the node reported a cancellation before it disconnected.
                 raise Unavailable("The client was closed.")
-            if tried is None:
+            if tried is None or other is not None:
                 continue
+            error = search.rejection or tried.error
             if not self._has_begun and loop.time() >= until_s:
-                raise tried.error
-            self._outage.on_failure(tried.error)
+                raise error
+            if search.end_round() >= self._calls.seconds and self._operation != "queue.consume":
+                raise error
+            self._outage.on_failure(error)
             await asyncio.sleep(max(BETWEEN_CALLS.delay(attempt), tried.pause_s))
         raise AssertionError("unreachable")
 
@@ -117,6 +134,38 @@ class Subscription:
             # Status 200 is a normal end. The client did not request it, so the node is shutting down.
             trouble = NodeLost(f"{self._link.address} has ended `{self._operation}`")
         return self._calls.on_lost(self._group, self._link, trouble)
+
+
+class _Search:
+    """Searches for a node with room. A *round* begins when a node is full, and tries each other node once."""
+
+    def __init__(self, nodes: Nodes, group: str) -> None:
+        self._nodes = nodes
+        self._group = group
+        #: The error of a full node in the current round, or None between rounds.
+        self.rejection: MufakatError | None = None
+        self._tried: set[str] = set()
+        self._began_s: float | None = None
+
+    def on_full(self, rejection: MufakatError) -> None:
+        self.rejection = rejection
+        if self._began_s is None:
+            self._began_s = asyncio.get_running_loop().time()
+
+    async def after(self, failed: Link | None) -> Link | None:
+        """Returns the next node of the round. Returns None between rounds, and after the last node."""
+        if self.rejection is None or failed is None:
+            return None
+        self._tried.add(failed.address)
+        return await self._nodes.find_other(self._group, self._tried)
+
+    def end_round(self) -> float:
+        """Returns the seconds since the first round began, or 0 between rounds."""
+        rejection, self.rejection = self.rejection, None
+        self._tried.clear()
+        if rejection is None or self._began_s is None:
+            return 0.0
+        return asyncio.get_running_loop().time() - self._began_s
 
 
 class _Outage:
