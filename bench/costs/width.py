@@ -18,7 +18,7 @@ from bench.cpu_time import seconds_used
 from bench.formats import table
 from bench.nodes import Nodes
 from bench.program import run_program
-from bench.scenarios import LOCK_ACQUIRE
+from bench.systems import LOCK_ACQUIRE
 from bench.systems.mufakat import free_addresses, leader_first
 
 Result = TypeVar("Result")
@@ -116,7 +116,7 @@ async def lost_locks(nodes: Nodes, count: int) -> int:
         lost = sum(hold.lost for hold in holds)
         print(f"{count:,} locks with a ttl of {TTL_SECONDS} s: {lost} lost, and the cluster has {known:,}.")
         print(
-            f"Their renewals use {node_share:.0%} of a processor at each node, and {client_share:.0%} at the client."
+            f"Renewals use {node_share:.0%} of a processor at each node, and {client_share:.0%} at the client."
         )
         for first in range(0, count, STEP):
             await asyncio.gather(*(hold.release() for hold in holds[first : first + STEP]))
