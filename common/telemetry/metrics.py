@@ -6,7 +6,7 @@ Labels never contain a key, client, session or message id, so the number of seri
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -158,7 +158,24 @@ class Metrics:
     mufakat_queue_fullness_ratio = GaugeFamily("Used share of a limit, and its largest queue", "limit", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
     mufakat_queue_delivered_total = CounterFamily("Messages that this node delivered to consumers", "queue")
+    mufakat_queue_taken_total = CounterFamily("Messages that all nodes together delivered to consumers", "queue")
     queue_redelivered_total = CounterFamily("Deliveries of messages that had been delivered before")
+
+    # The worst of the queues that the metrics above sum up as `other`.
+    mufakat_worst_queue_depth = GaugeFamily("Messages ready for delivery", "queue")
+    mufakat_worst_queue_in_flight = GaugeFamily("Messages delivered and not yet acknowledged", "queue")
+    mufakat_worst_queue_dead_letters = GaugeFamily("Dead letters, including those in a dead-letter queue", "queue")
+    mufakat_worst_queue_new_dead_letters = GaugeFamily(
+        "Dead letters since 15 minutes last passed without one", "queue"
+    )
+    mufakat_worst_queue_oldest_seconds = GaugeFamily("Waiting time of the oldest ready message", "queue")
+    mufakat_worst_queue_running_seconds = GaugeFamily("Age of the oldest delivery that is still in flight", "queue")
+    mufakat_worst_queue_unread_seconds = GaugeFamily(
+        "Time for which messages have waited without a delivery", "queue"
+    )
+    mufakat_worst_queue_blocked_seconds = GaugeFamily(
+        "Age of the oldest ready or running message, if a scheduled run was skipped in the last hour", "queue"
+    )
 
     cache_hit_total = CounterFamily("Cache reads that found the key")
     cache_miss_total = CounterFamily("Cache reads that did not find the key")
@@ -198,6 +215,8 @@ class Metrics:
         for operation in RPC_OPERATIONS:
             self.rpc_latency_seconds.labels(operation)
         self._reads: list[Read] = []
+        #: Work that is too long for a `Read`, which cannot pause. It runs before each scrape that names no queue.
+        self.scans: list[Callable[[], Awaitable[None]]] = []
         self.registry.register(self)
         self._process = ProcessCollector(registry=self.registry)
 

@@ -329,18 +329,26 @@ groups:
           runbook: docs/operate/alerts.md#mufakatpermanentkeysevicted
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatPermanentKeysEvicted"
 
+  # Only the first 100 queues have labels. The rest are summed up as `other`, and the `mufakat_worst_queue_*` metrics
+  # name the worst of them. An alert for `other` remains where these metrics are absent, as in a job that names queues.
   - name: mufakat-services
     rules:
       # The counter also finds dead letters that are consumed or dropped at once. It needs two scrapes of the queue,
       # so the gauge finds those that a queue has at its first scrape.
       - alert: MufakatDeadLetters
         expr: |
-          max by (cluster, queue) (mufakat_queue_dead_lettered_total)
-            > max by (cluster, queue) (min_over_time(mufakat_queue_dead_lettered_total[15m]))
-          or (
-            max by (cluster, queue) (mufakat_queue_dead_letters) > 0
-              unless max by (cluster, queue) (max_over_time(mufakat_queue_dead_letters[1h] offset 15m)) > 0
+          (
+            max by (cluster, queue) (mufakat_queue_dead_lettered_total)
+              > max by (cluster, queue) (min_over_time(mufakat_queue_dead_lettered_total[15m]))
+            or (
+              max by (cluster, queue) (mufakat_queue_dead_letters) > 0
+                unless max by (cluster, queue) (max_over_time(mufakat_queue_dead_letters[1h] offset 15m)) > 0
+            )
           )
+          unless on (cluster, queue) (
+            mufakat_queue_dead_letters{queue="other"} and on (cluster) mufakat_worst_queue_new_dead_letters > 0
+          )
+          or max by (cluster, queue) (mufakat_worst_queue_new_dead_letters) > 0
         labels: {severity: warning}
         annotations:
           summary: Messages of the queue {{ $labels.queue }} fail permanently
@@ -349,26 +357,39 @@ groups:
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatDeadLetters"
 
       # A busy consumer waits for no message, but has one in flight. The counter of a queue appears with its first
-      # delivery, which `increase` therefore misses.
+      # delivery, which `increase` therefore misses. Only `mufakat_queue_taken_total` exists for every labelled queue,
+      # but releases up to 0.3.0 lack it. A node that is five minutes behind misses deliveries, so it is ignored.
       - alert: MufakatQueueWithoutConsumers
         expr: |
-          max by (cluster, queue) (mufakat_queue_oldest_seconds) > 600
+          max by (cluster, queue) (mufakat_queue_oldest_seconds{queue!="other"}) > 600
             unless sum by (cluster, queue) (mufakat_queue_consumers) > 0
             unless max by (cluster, queue) (queue_in_flight) > 0
+            unless max by (cluster, queue) (changes(mufakat_queue_taken_total[10m])) > 0
             unless sum by (cluster, queue) (increase(mufakat_queue_delivered_total[10m])) > 0
             unless sum by (cluster, queue) (
               mufakat_queue_delivered_total unless mufakat_queue_delivered_total offset 10m
             ) > 0
+          or max by (cluster, queue) (
+            mufakat_worst_queue_unread_seconds unless on (cluster, instance) (
+              raft_applied_index{group="queue"}
+                < on (cluster) group_left() max by (cluster) (raft_applied_index{group="queue"} offset 5m)
+            )
+          ) > 600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: No consumer reads the queue {{ $labels.queue }}
-          description: The oldest message has waited {{ $value | humanizeDuration }}.
+          description: The oldest message has waited at least {{ $value | humanizeDuration }}.
           runbook: docs/operate/alerts.md#mufakatqueuewithoutconsumers
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueWithoutConsumers"
 
       - alert: MufakatJobRunsLong
-        expr: max by (cluster, queue) (mufakat_queue_oldest_running_seconds) > 3600
+        expr: |
+          max by (cluster, queue) (mufakat_queue_oldest_running_seconds) > 3600
+            unless on (cluster, queue) (
+              mufakat_queue_oldest_running_seconds{queue="other"} and on (cluster) mufakat_worst_queue_running_seconds
+            )
+          or max by (cluster, queue) (mufakat_worst_queue_running_seconds) > 3600
         labels: {severity: warning}
         annotations:
           summary: A job of the queue {{ $labels.queue }} may hang
@@ -376,16 +397,19 @@ groups:
           runbook: docs/operate/alerts.md#mufakatjobrunslong
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatJobRunsLong"
 
-      # A `dedup_id` exists to skip a run now and then. So the unfinished message must also be old.
+      # A `dedup_id` exists to skip a run now and then. So the unfinished message must also be old. In `other`, the
+      # two may belong to different queues. A node reports the age of `other` only together with the worst queues.
       - alert: MufakatScheduleBlocked
         expr: |
           max by (cluster, queue) (mufakat_schedule_skipped_total)
             - max by (cluster, queue) (min_over_time(mufakat_schedule_skipped_total[1h])) > 0
           and on (cluster, queue) (mufakat_queue_oldest_running_seconds > 900 or mufakat_queue_oldest_seconds > 900)
+          unless on (cluster, queue) mufakat_queue_oldest_seconds{queue="other"}
+          or max by (cluster, queue) (mufakat_worst_queue_blocked_seconds) > 900
         labels: {severity: warning}
         annotations:
           summary: A schedule of the queue {{ $labels.queue }} skips its runs
-          description: "{{ $value }} runs were skipped in an hour, because an earlier run is unfinished."
+          description: A run was skipped in the last hour, because an earlier run is unfinished.
           runbook: docs/operate/alerts.md#mufakatscheduleblocked
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatScheduleBlocked"
 

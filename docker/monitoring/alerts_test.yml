@@ -144,3 +144,30 @@ tests:
         exp_samples:
           - {labels: '{alertname="MufakatLimitNear", group="queue", limit="queues_max"}', value: 1}
           - {labels: '{alertname="MufakatLimitNear", group="cache", limit="pinned_bytes_max"}', value: 1}
+
+  - name: one queue is unread, and another one only seems so to a node that has stopped applying entries
+    interval: 1m
+    input_series:
+      - {series: 'raft_applied_index{instance="a", group="queue"}', values: 0+5x20}
+      - {series: 'raft_applied_index{instance="stuck", group="queue"}', values: 0x20}
+      - {series: 'mufakat_worst_queue_unread_seconds{instance="a", queue="unread"}', values: 0+60x20}
+      - {series: 'mufakat_worst_queue_unread_seconds{instance="stuck", queue="read"}', values: 0+60x20}
+    promql_expr_test:
+      - expr: count by (queue) (ALERTS{alertname="MufakatQueueWithoutConsumers", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{queue="unread"}', value: 1}]
+
+  - name: the nodes do not name their worst queues, so the alerts name `other`
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mufakat", instance="a"}', values: 1x5}
+      - {series: 'mufakat_queue_oldest_running_seconds{instance="a", queue="other"}', values: 4000x5}
+      - {series: 'mufakat_schedule_skipped_total{instance="a", queue="other"}', values: 0+1x5}
+      - {series: 'mufakat_queue_dead_letters{instance="a", queue="other"}', values: 0+1x5}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", queue="other"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="MufakatDeadLetters"}', value: 1}
+          - {labels: '{alertname="MufakatJobRunsLong"}', value: 1}
+          - {labels: '{alertname="MufakatScheduleBlocked"}', value: 1}

@@ -306,6 +306,12 @@ RAFT = Board(
     ),
 )
 
+
+def worst_queues(labelled: str, worst: str) -> dict[str, str]:
+    """Returns the query for the ten highest of the labelled queues, `other`, and the worst queues within `other`."""
+    return {"{{queue}}": f"topk(10, max by (queue) ({labelled}{{@}} or mufakat_worst_queue_{worst}{{@}}))"}
+
+
 LOCKS_AND_QUEUES = Board(
     "mufakat-services",
     "Mufakat: locks and queues",
@@ -359,17 +365,17 @@ LOCKS_AND_QUEUES = Board(
             Panel(
                 "Messages ready",
                 "The ten longest queues. A queue that only grows has too few consumers.",
-                {"{{queue}}": "topk(10, max by (queue) (queue_depth{@}))"},
+                worst_queues("queue_depth", "depth"),
             ),
             Panel(
                 "Oldest message",
                 "Its waiting time, for the ten queues with the longest wait.",
-                {"{{queue}}": "topk(10, max by (queue) (mufakat_queue_oldest_seconds{@}))"},
+                worst_queues("mufakat_queue_oldest_seconds", "oldest_seconds"),
                 "s",
             ),
             Panel(
                 "Messages delivered",
-                "The ten busiest queues.",
+                "The ten busiest of the first 100 queues. `other` has the rest, and `mufakat top` names them.",
                 {"{{queue}}": "topk(10, sum by (queue) (rate(mufakat_queue_delivered_total{@}[rate])))"},
                 "ops",
             ),
@@ -378,11 +384,11 @@ LOCKS_AND_QUEUES = Board(
             Panel(
                 "Messages in flight",
                 "Delivered and not yet acknowledged.",
-                {"{{queue}}": "topk(10, max by (queue) (queue_in_flight{@}))"},
+                worst_queues("queue_in_flight", "in_flight"),
             ),
             Panel(
                 "Waiting consumers",
-                "Requests that wait for a message.",
+                "Requests that wait for a message. `other` has the queues after the first 100.",
                 {"{{queue}}": "topk(10, sum by (queue) (mufakat_queue_consumers{@}))"},
             ),
             Panel(
@@ -394,20 +400,24 @@ LOCKS_AND_QUEUES = Board(
             Panel(
                 "Dead letters",
                 "Messages that failed permanently.",
-                {"{{queue}}": "topk(10, max by (queue) (mufakat_queue_dead_letters{@}))"},
+                worst_queues("mufakat_queue_dead_letters", "dead_letters"),
             ),
         ),
         (
             Panel(
                 "Longest running job",
                 "Age of the oldest delivery. A line that only rises is a job that hangs.",
-                {"{{queue}}": "topk(10, max by (queue) (mufakat_queue_oldest_running_seconds{@}))"},
+                worst_queues("mufakat_queue_oldest_running_seconds", "running_seconds"),
                 "s",
             ),
             Panel(
                 "Skipped runs",
                 "Scheduled runs that were skipped, because an earlier run was unfinished.",
-                {"{{queue}}": "topk(10, max by (queue) (increase(mufakat_schedule_skipped_total{@}[rate])))"},
+                {
+                    # `other` falls when a queue is deleted or gets a label. `increase` would take that for a reset.
+                    "{{queue}}": "topk(10, max by (queue) (mufakat_schedule_skipped_total{@})"
+                    " - max by (queue) (min_over_time(mufakat_schedule_skipped_total{@}[rate])))"
+                },
             ),
             Panel(
                 "Memory and disk limits",

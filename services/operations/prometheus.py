@@ -1,7 +1,7 @@
 """Implements `GET /metrics`, and registers the metrics that are computed at scrape time.
 
-A scrape must not slow down clients. It only reads existing counters and the status of each local Raft replica.
-Scrapes are encoded one at a time. A scrape waits only for other scrapes.
+A scrape must not slow down clients. It reads existing counters and the status of each local Raft replica, and it
+scans the queues in slices. Scrapes are encoded one at a time. A scrape waits only for other scrapes.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -80,6 +80,9 @@ async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
     # Encode one scrape at a time. Each running scrape adds work to every iteration of the event loop, so a hundred
     # concurrent scrapes would delay Raft heartbeats.
     async with counted.scraping:
+        if not body.queue:
+            for scan in counted.scans:
+                await scan()
         return Text(content_type, await _encoded(counted.scrape(tuple(dict.fromkeys(body.queue))), encode))
 
 

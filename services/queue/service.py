@@ -1,10 +1,8 @@
 """Assembles the queue service: its operations, its local parts on each node, and the tasks of its leader."""
 
 import asyncio
-from collections.abc import Collection, Iterable
 from functools import lru_cache
 
-from mufakat_server.common.telemetry.metrics import Sample
 from mufakat_server.common.timers import Chore
 from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.services.base.node.context import NodeContext
@@ -16,7 +14,7 @@ from .local.disk_guard import DiskGuard
 from .local.history import QueueHistory
 from .local.largest_queues import LargestQueues
 from .local.loading import FORGET_MS, PayloadLoader
-from .local.metrics import Deliveries, fullness, measure
+from .local.metrics import Deliveries, QueueMetrics, fullness
 from .local.parts import LocalQueues
 from .local.requeuing import AbandonedDeliveries, UndeliveredMessages
 from .local.waiting import WaitLists
@@ -47,14 +45,9 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     guard = DiskGuard(context, node)
     context.space.on_disk_space = guard.on_space
     context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
-
-    def read(named: Collection[str]) -> Iterable[Sample]:
-        for queue, count in deliveries.rows(named):
-            yield context.metrics.mufakat_queue_delivered_total, (queue,), count
-        for sample in measure(context.metrics, store_of(node), wait_lists, named, node.cluster_time_ms()):
-            # This counter rises while a restarted node replays its log, which would look like new dead letters.
-            if sample[0] is not context.metrics.mufakat_queue_dead_lettered_total or node.is_current:
-                yield sample
+    metrics = QueueMetrics(context.metrics, node, wait_lists, deliveries)
+    context.metrics.scans.append(metrics.scan)
+    context.metrics.watch(metrics.read)
 
     # The sum visits all queues, so it is reused until an entry or a snapshot changes the state.
     @lru_cache(maxsize=1)
@@ -62,7 +55,6 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
         found = queries.totals(store_of(node))
         return found.ready, found.in_flight, found.dead_letters
 
-    context.metrics.watch(read)
     columns = ("queue.depth", "queue.in_flight", "queue.dead")
     context.history.watch(columns, lambda _: totals_of((id(store_of(node)), node.applied_index())))
     history = QueueHistory(node)

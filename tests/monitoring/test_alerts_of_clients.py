@@ -6,6 +6,8 @@ from functools import partial
 
 import pytest
 
+from mufakat_server.services.queue.local import metrics
+from mufakat_server.services.queue.local.worst_queues import WORST_QUEUES_MAX
 from mufakat_server.services.simulation.skipping import Skipping
 from mufakat_server.services.simulation.world import CLIENT_PORT, mufakat_world
 from tests.monitoring.actions import WITH_REDIS, call, post, redis, repeating, restart, sqs
@@ -218,6 +220,78 @@ def test_hung_job_blocks_its_schedule_while_its_busy_worker_counts_as_a_consumer
         alerts.after(45, alert("ScheduleBlocked", queue="mail"), alert("JobRunsLong", queue="mail"))
 
         call(world, "/queue/pop", queue="mail")
+        call(world, "/queue/ack", msg_id=hung["msg_id"])
+        alerts.after(1)
+
+
+@pytest.fixture
+def crowd(monkeypatch):
+    """The names of more queues than have labels or fit into a ranking. Fewer labels keep `promtool` fast."""
+    monkeypatch.setattr(metrics, "QUEUE_LABELS_MAX", 2)
+    return [f"customer{number}" for number in range(WORST_QUEUES_MAX + 5)]
+
+
+def test_forgotten_queue_is_named_although_older_and_deeper_queues_are_read(crowd):
+    """The labelled queues deliver last, so they have no delivery counter of their own."""
+
+    async def pop_each():
+        for queue in reversed(crowd):
+            await post(world, "n2", "/queue/pop", queue=queue)
+
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        for queue in crowd:
+            call(world, "/queue/enq_batch", queue=queue, messages=[{"value": 1}] * 50)
+        with repeating(world, pop_each, 120):
+            alerts.after(3)
+            for _ in range(2):
+                call(world, "/queue/push", queue="forgotten", payload=1)
+            call(world, "/queue/pop", queue="forgotten")
+            alerts.after(14)
+            alerts.after(2, alert("QueueWithoutConsumers", queue="forgotten"))
+
+            restart(world, world.nodes["n3"])
+            alerts.after(1, alert("QueueWithoutConsumers", queue="forgotten"))
+            call(world, "/queue/pop", queue="forgotten")
+            alerts.after(1)
+
+
+def test_new_dead_letter_is_named_although_other_queues_have_more_old_ones(crowd):
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        for queue in crowd[:2]:
+            call(world, "/queue/config", queue=queue, visibility=5)
+        for queue in crowd[2:-3] * 2:
+            reject_a_message(world, queue)
+        alerts.after(4, *(alert("DeadLetters", queue=queue) for queue in crowd[2:-3]))
+        alerts.after(13)
+
+        # Neither a backlog that enters a ranking nor a restart makes old dead letters new.
+        call(world, "/queue/enq_batch", queue=crowd[5], messages=[{"value": 1}] * 50)
+        restart(world, world.nodes["n2"])
+        call(world, "/queue/purge", queue=crowd[5])
+        alerts.after(1)
+        reject_a_message(world, "mail")
+        alerts.after(1, alert("DeadLetters", queue="mail"))
+        alerts.after(16)
+
+
+def test_hung_job_and_its_schedule_are_named_among_many_queues(crowd):
+    """The old messages of the paused queues block no schedule."""
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        for queue in crowd[:2]:
+            call(world, "/queue/config", queue=queue, visibility=5)
+        for queue in crowd[2:]:
+            call(world, "/queue/config", queue=queue, paused=True)
+            call(world, "/queue/push", queue=queue, payload=1)
+        alerts.after(10)
+        call(world, "/queue/schedule", name="sync", queue="mail", payload=1, every=60, dedup_id="sync")
+        hung = call(world, "/queue/deq", queue="mail", wait=100, visibility=7_200)
+        alerts.after(14)
+        alerts.after(3, alert("ScheduleBlocked", queue="mail"))
+        alerts.after(45, alert("ScheduleBlocked", queue="mail"), alert("JobRunsLong", queue="mail"))
+
         call(world, "/queue/ack", msg_id=hung["msg_id"])
         alerts.after(1)
 

@@ -3,6 +3,7 @@
 Clients can create any number of queues, but the number of time series must stay limited. So only some queues get
 their own label, and the rest are summed up as `other`. A scrape request can list the queues that it wants labelled.
 By default the oldest queues are labelled, so that a new queue never takes the label away from an existing queue.
+The module `worst_queues` names the worst of the rest.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -10,14 +11,18 @@ from itertools import islice
 
 from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily, Row
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
+from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
+from ..replica import QueueReplica, store_of
 from ..replicated import queries
 from ..replicated.capacity import largest_queue, total_usage
 from ..replicated.machine import QueueMachine
+from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .waiting import WaitLists
+from .worst_queues import WorstQueues
 
 #: Number of queues that get their own label if a scrape names no queue.
 QUEUE_LABELS_MAX = 100
@@ -57,6 +62,45 @@ class Deliveries:
         yield OTHER_QUEUES, left
 
 
+class QueueMetrics:
+    """Answers the scrapes of one node."""
+
+    def __init__(self, metrics: Metrics, node: QueueReplica, wait_lists: WaitLists, deliveries: Deliveries) -> None:
+        self._metrics = metrics
+        self._node = node
+        self._wait_lists = wait_lists
+        self._deliveries = deliveries
+        self._worst = WorstQueues(metrics)
+        self._is_scanned = False
+
+    async def scan(self) -> None:
+        node, self._is_scanned = self._node, False
+        # A node that is cut off or replays its log sees no current deliveries, so every queue would seem unread.
+        if node.is_current and node.leader != NO_NODE and node.machine.has_state:
+            store = store_of(node)
+            await self._worst.scan(store, unlabelled(store), node.cluster_time_ms())
+            self._is_scanned = True
+
+    def read(self, named: Collection[str]) -> Iterator[Sample]:
+        metrics, node = self._metrics, self._node
+        for queue, count in self._deliveries.rows(named):
+            yield metrics.mufakat_queue_delivered_total, (queue,), count
+        # These counters rise while a restarted node replays its log, which would look like new events.
+        replayed = metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_queue_taken_total
+        for sample in measure(metrics, store_of(node), self._wait_lists, named, node.cluster_time_ms()):
+            if sample[0] not in replayed or node.is_current:
+                yield sample
+        if self._is_scanned and not named:
+            yield metrics.mufakat_queue_oldest_seconds, (OTHER_QUEUES,), self._worst.oldest_s
+            yield from self._worst.samples()
+
+
+def unlabelled(store: QueueStore) -> list[Queue]:
+    """Returns the queues that are summed up as `other` if a scrape names no queue."""
+    queues = list(store.queues.values())
+    return [queue for queue in queues[:QUEUE_LABELS_MAX] if queue.name == OTHER_QUEUES] + queues[QUEUE_LABELS_MAX:]
+
+
 def measure(
     metrics: Metrics, store: QueueStore, wait_lists: WaitLists, named: Collection[str], now_ms: int
 ) -> Iterable[Sample]:
@@ -68,6 +112,7 @@ def measure(
         metrics.mufakat_queue_dead_letters,
         metrics.mufakat_queue_dead_lettered_total,
         metrics.mufakat_schedule_skipped_total,
+        metrics.mufakat_queue_taken_total,
         metrics.mufakat_queue_consumers,
     )
     others = [*queries.totals(store), wait_lists.waiting]

@@ -30,7 +30,7 @@ from .query_results import (
 from .state import Queue, QueueSettings, iter_sorted
 from .store import QueueStore
 
-#: Maximum number of ids that one peek scans. This includes leftover ids of messages that were already removed.
+#: Maximum number of message ids or schedules that one page scans. This includes the ids of removed messages.
 SCANNED_MAX = 10_000
 #: Maximum number of payloads that one search reads from disk.
 UNCHECKED_MAX = 2_000
@@ -79,30 +79,31 @@ class Counts(NamedTuple):
     #: Messages that have ever become dead letters.
     dead_lettered: int
     skipped_runs: int
+    delivered: int
 
 
 def counts(store: QueueStore, name: str) -> Counts:
     queue = store.queues.get(name)
     if queue is None:
-        return Counts(0, 0, 0, 0, 0, 0)
-    letters, counters = dead_letters(store, queue), queue.counters
-    return Counts(
-        queue.ready, len(queue.in_flight), len(queue.dead), letters, counters.dead_lettered, counters.skipped_runs
-    )
+        return Counts(0, 0, 0, 0, 0, 0, 0)
+    stored = queue.ready, len(queue.in_flight), len(queue.dead), dead_letters(store, queue)
+    counters = queue.counters
+    return Counts(*stored, counters.dead_lettered, counters.skipped_runs, counters.delivered)
 
 
 def totals(store: QueueStore) -> Counts:
-    ready = in_flight = dead = elsewhere = dead_lettered = skipped_runs = 0
+    ready = in_flight = dead = elsewhere = dead_lettered = skipped_runs = delivered = 0
     for queue in store.queues.values():
         dead_lettered += queue.counters.dead_lettered
         skipped_runs += queue.counters.skipped_runs
+        delivered += queue.counters.delivered
         if queue.settings.dead_letter_queue:
             elsewhere += dead_elsewhere(store, queue)
         if queue.bytes:
             ready += queue.ready
             in_flight += len(queue.in_flight)
             dead += len(queue.dead) if queue.dead_bytes else 0
-    return Counts(ready, in_flight, dead, dead + elsewhere, dead_lettered, skipped_runs)
+    return Counts(ready, in_flight, dead, dead + elsewhere, dead_lettered, skipped_runs, delivered)
 
 
 def dead_elsewhere(store: QueueStore, queue: Queue) -> int:

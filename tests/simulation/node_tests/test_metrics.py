@@ -19,6 +19,7 @@ from mufakat_server.services.protocols.http.openapi.operations import refusals_o
 from mufakat_server.services.protocols.redis.monitoring.command_metrics import CommandCounts
 from mufakat_server.services.protocols.redis.resp.errors import CODES
 from mufakat_server.services.protocols.redis.table import COMMANDS
+from mufakat_server.services.queue.local.metrics import QUEUE_LABELS_MAX
 from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.simulation.fixtures.scraping import scrape, told
@@ -101,6 +102,27 @@ def test_scrape_can_select_queues_by_name(world: World) -> None:
 
 
 @pytest.mark.long
+def test_forgotten_queue_without_a_label_is_named_by_each_node_that_has_a_leader() -> None:
+    async def send() -> None:
+        async with aiohttp.ClientSession(world.url("n1")) as session:
+            for number in range(QUEUE_LABELS_MAX):
+                await session.post("/queue/config", json={"queue": str(number), "visibility": 5})
+            await session.post("/queue/push", json={"queue": "forgotten", "payload": 1})
+
+    with mufakat_world(seed=5, groups=("queue",)) as world:
+        world.run(send())
+        world.isolate("n3")
+        world.sleep(20)
+        *connected, isolated = (told(world.run(scrape(world, name))) for name in world.nodes)
+
+    for numbers in connected:
+        age = numbers["mufakat_queue_oldest_seconds", "other"]
+        assert 19 < age == numbers["mufakat_worst_queue_unread_seconds", "forgotten"]
+        assert numbers["queue_depth", "other"] == numbers["mufakat_worst_queue_depth", "forgotten"] == 1
+    assert ("mufakat_worst_queue_unread_seconds", "forgotten") not in isolated
+
+
+@pytest.mark.long
 def test_number_of_series_is_bounded() -> None:
     """The bound holds with 10,000 queues and with every possible status of every operation."""
     with mufakat_world(seed=5, nodes=1) as world:
@@ -109,6 +131,9 @@ def test_number_of_series_is_bounded() -> None:
         machine = here.nodes["queue"].machine
         for number in range(10_000):
             machine.inner.apply(ApplyContext(1, 1), Enqueue(f"queue {number}", b"1", 0, 0, 0))
+        text = world.run(scrape(world, "n1"))
+        assert text.count("\nmufakat_worst_queue_depth{") == 10
+        assert "\nmufakat_worst_queue_" not in world.run(scrape(world, "n1", "?queue=mail"))
         usual, counts = series(here.metrics), CommandCounts(here.metrics)
         for operation in OPERATIONS:
             for status in (200, CLIENT_CLOSED_REQUEST, *refusals_of(operation)):
