@@ -250,6 +250,21 @@ class Listed(Answer, kw_only=True):
     totals: Totals | UnsetType = UNSET
 
 
+class ActivityRow(Struct):
+    queue: str
+    ready: int
+    in_flight: int
+    enqueued_total: int
+    delivered_total: int
+
+
+class ActivityPage(Answer, kw_only=True):
+    """Pass `next` as `after` to get the next page; it is null on the last page."""
+
+    queues: list[ActivityRow]
+    next: str | None
+
+
 class Failed(Struct):
     """The last failed delivery of a message."""
 

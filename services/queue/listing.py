@@ -1,4 +1,4 @@
-"""Builds the pages and totals of `/queue/list`.
+"""Builds the pages and totals of `/queue/list`, and the pages of `/queue/activity`.
 
 Each request scans all queues, in small slices so that other tasks can run in between.
 """
@@ -14,7 +14,7 @@ from mufakat_server.common.yielding import in_slices
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.ranking import Cursor, first_after, format_cursor, parse_cursor
 
-from .answers import Listed, QueueState, Totals
+from .answers import ActivityPage, ActivityRow, Listed, QueueState, Totals
 from .replicated import queries
 from .replicated.capacity import unset_max_bytes
 from .replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
@@ -25,6 +25,8 @@ from .replicated.store import QueueStore
 
 #: Number of queues in one slice of the scan.
 SLICE_SIZE = 200
+#: Number of queues in one page of `/queue/activity`.
+ACTIVITY_ROWS_MAX = 5_000
 
 
 class ListQuery(Struct, forbid_unknown_fields=True):
@@ -33,13 +35,17 @@ class ListQuery(Struct, forbid_unknown_fields=True):
     limit: Annotated[int, Meta(ge=1, le=LIST_MAX)] = 100
     contains: Annotated[str, Meta(description="text that the name must contain; case-sensitive")] = ""
     sort: Annotated[
-        Literal["name", "ready", "in_flight", "delayed", "dead", "dead_letters", "oldest"],
+        Literal["name", "ready", "in_flight", "delayed", "dead", "dead_letters", "oldest", "running", "bytes"],
         Meta(
-            description="by name, by message count in a state (most first), or by the oldest ready message; "
-            "`dead_letters` is `dead` plus `dead_elsewhere`"
+            description="by name, by message count in a state or by size (most first), by the oldest ready message, "
+            "or by the longest running delivery; `dead_letters` is `dead` plus `dead_elsewhere`"
         ),
     ] = "name"
     totals: Annotated[bool, Meta(description="also return the totals of all matching queues")] = False
+
+
+class ActivityQuery(Struct, forbid_unknown_fields=True):
+    after: Annotated[str, Meta(description="`next` of the previous page")] = ""
 
 
 #: For each value of `sort`, returns the number by which a queue is sorted, lowest first. Ties are sorted by name.
@@ -51,13 +57,18 @@ _NUMBERS: dict[str, Callable[[QueueStore, Queue], int]] = {
     "dead": lambda store, queue: -len(queue.dead),
     "dead_letters": lambda store, queue: -queries.dead_letters(store, queue),
     "oldest": lambda store, queue: _oldest_ms(store, queue),
+    "running": lambda store, queue: next(iter(queue.running.values()), ENDLESS_MS),
+    "bytes": lambda store, queue: -queue.shown_bytes,
 }
+#: The values of `sort` whose number is a time.
+_EARLIEST_FIRST = ("oldest", "running")
 
 
 async def page_of(call: Call[QueueMachine], query: ListQuery) -> Listed:
     """Returns one page of queues. Raises ApiError 400 if `after` is invalid."""
     is_by_name = query.sort == "name"
-    after = (0, query.after) if is_by_name else parse_cursor(query.after, is_most_first=query.sort != "oldest")
+    is_most_first = query.sort not in _EARLIEST_FIRST
+    after = (0, query.after) if is_by_name else parse_cursor(query.after, is_most_first=is_most_first)
     store = (await call.linearizable()).store
     totals = Totals()
     sort_keys = _sort_keys(store, query, narrowed(call.prefixes, query.prefix), totals)
@@ -72,6 +83,19 @@ async def page_of(call: Call[QueueMachine], query: ListQuery) -> Listed:
         next=None if last is None else last[1] if is_by_name else format_cursor(last),
         totals=totals if query.totals else UNSET,
     )
+
+
+async def activity_of(call: Call[QueueMachine], query: ActivityQuery) -> ActivityPage:
+    store = (await call.linearizable()).store
+    sort_keys = _sort_keys(store, ListQuery(), call.prefixes, Totals())
+    first = await first_after((0, query.after), sort_keys, ACTIVITY_ROWS_MAX + 1)
+    names = [name for _, name in first[:ACTIVITY_ROWS_MAX]]
+    rows = [
+        ActivityRow(name, queue.ready, len(queue.in_flight), queue.counters.enqueued, queue.counters.delivered)
+        async for name in in_slices(names)
+        if (queue := store.queues.get(name)) is not None
+    ]
+    return ActivityPage(queues=rows, next=names[-1] if len(first) > len(names) else None)
 
 
 def _limit_size(store: QueueStore, keys: list[Cursor]) -> list[Cursor]:

@@ -30,6 +30,7 @@ from . import GROUP, bodies, listing
 from .answers import (
     Acknowledged,
     AcknowledgedMany,
+    ActivityPage,
     Cancelled,
     Configured,
     Delivered,
@@ -369,8 +370,17 @@ async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats:
 
 @queue.answers("queue.list", get("/queue/list"), names=NO_NAMES, refuses=READ, example={"prefix": "jobs"})
 async def list_queues(call: Call[QueueMachine], body: listing.ListQuery) -> Listed:
-    """List the queues, sorted by name, by a message count or by the oldest message."""
+    """List the queues, sorted by name, by a message count, by size or by the oldest message or delivery."""
     return await listing.page_of(call, body)
+
+
+@queue.answers("queue.activity", get("/queue/activity"), names=NO_NAMES, refuses=READ, example={"after": "jobs"})
+async def activity(call: Call[QueueMachine], body: listing.ActivityQuery) -> ActivityPage:
+    """List the main counters of the queues, by name.
+
+    A page has up to 5,000 short rows, so a program can poll all queues and compute their rates.
+    """
+    return await listing.activity_of(call, body)
 
 
 @queue.answers(

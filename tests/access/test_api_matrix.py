@@ -88,6 +88,7 @@ REQUESTS = {
     "queue.delete": ("admin", {"queue": "@q"}),
     "queue.stats": ("reader", {"queue": "@q"}),
     "queue.list": ("reader", {}),
+    "queue.activity": ("reader", {}),
     "queue.peek": ("reader", {"queue": "@q"}, MESSAGE),
     "queue.schedule": ("client", {"name": "@daily", "queue": "@q", "payload": 1, "every": 86_400}),
     "queue.unschedule": ("client", {"name": "@daily"}),

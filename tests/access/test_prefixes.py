@@ -48,6 +48,8 @@ async def test_listings_page_through_all_prefixes_and_nothing_else(site):
         assert [name for name in await pages(site, *listing) if "listed" in name] == also + own
         assert await pages(site, *listing, prefix=SECOND + "l") == own[2:]
         assert await pages(site, *listing, prefix=OTHER) == []
+    activity = await site.ask(LIMITED, "queue.activity")
+    assert [each["queue"] for each in activity["queues"] if "listed" in each["queue"]] == own
     _, answer = await site.sqs(LIMITED, "ListQueues")
     assert len([url for url in answer["QueueUrls"] if "listed" in url]) == len(own)
 

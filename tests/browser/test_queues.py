@@ -104,11 +104,20 @@ def test_running_job_and_the_runs_that_it_blocks_are_shown(page, site):
 
     page.goto("/#/queues?queue=hung&state=in_flight")
     expect(cell("hung", "Longest job")).to_have_text(age)
+    page.get_by_role("button", name="Longest job").click()
+    expect(page.get_by_role("columnheader", name="Longest job")).to_have_attribute("aria-sort", "descending")
     page.get_by_role("link", name="Consumers").click()
     expect(cell("worker", "Running for")).to_have_text(age)
     page.get_by_role("link", name="Schedules").click()
     expect(cell("hung", "Skipped")).to_have_text(re.compile("^[1-9]"))
-    ask(queue, "/queue/unschedule", {"name": "hung"})
+
+    ask(queue, "/queue/schedule", {"name": "healthy", "queue": "hung", "payload": 1, "every": 86_400})
+    expect(page.get_by_role("row", name="healthy")).to_be_visible()
+    page.get_by_role("checkbox", name="Only if the last run sent nothing").click()
+    expect(page.get_by_role("row", name="healthy")).to_have_count(0)
+    expect(page.get_by_role("row", name="skipped: previous run unfinished")).to_be_visible()
+    for name in ("hung", "healthy"):
+        ask(queue, "/queue/unschedule", {"name": name})
 
 
 @SCREENS

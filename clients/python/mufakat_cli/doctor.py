@@ -21,8 +21,8 @@ from .output import visible
 if TYPE_CHECKING:
     from .findings import Finding
 
-#: Maximum number of queues and of schedules that are checked.
-QUEUES_MAX = SCHEDULES_MAX = 10_000
+#: Maximum number of queues and of schedules that are checked. No cluster can have more.
+QUEUES_MAX = SCHEDULES_MAX = 100_000
 
 
 @click.command("doctor")
@@ -61,6 +61,7 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
     from .findings import findings_of
+    from .queue.schedules import PAGE_MAX as SCHEDULES_PAGE_MAX
     from .site import NodeResponses, Site, view_of
 
     async def ask() -> tuple[list[NodeResponses], tuple[str, ...]]:
@@ -79,7 +80,8 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     with suppress(CommandFailed):
         queues = cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"]
         if any(queue.get("skipped_runs_total") for queue in queues):
-            schedules = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX)["schedules"]
+            listed = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX, page_max=SCHEDULES_PAGE_MAX)
+            schedules = listed["schedules"]
     found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups, limits, schedules)
     ready = {member.node for member in view_of(status).replicas if member.state == "running"}
     return found, f"Nothing is wrong: {len(ready)} nodes respond and are ready."

@@ -27,8 +27,7 @@ ROWS_MAX = 10
 def command(cluster: Cluster) -> None:
     """Show how busy the cluster is, live, until you press Ctrl-C.
 
-    Request rates cover the last five seconds. Only the first 1,000 queues are considered. With --json, prints a
-    document every two seconds.
+    Request rates cover the last five seconds. With --json, prints a document every two seconds.
     """
     show(cluster, partial(TopView, cluster), POLL_SECONDS)
 
@@ -89,18 +88,34 @@ class TopView:
         return Group(*parts)
 
     async def _queues(self) -> list[tuple[str, float | None, float | None, int, int]]:
-        response = await self._ask("queue.list", limit=PAGE_MAX)
-        now_s, before = time.monotonic(), self._counts
-        self._counts = {}
+        # Releases up to 0.3.0 have only the longer rows of `queue.list`.
+        queues = await self._all_queues("queue.activity")
+        if queues is None:
+            queues = await self._all_queues("queue.list", limit=PAGE_MAX)
+        before, self._counts = self._counts, {}
         rows = []
-        for queue in response.get("queues", ()):
+        for now_s, queue in queues or ():
             name = queue["queue"]
             count = self._counts[name] = (now_s, queue["enqueued_total"], queue["delivered_total"])
             rows.append((name, *_rates(before.get(name), count), queue["ready"], queue["in_flight"]))
         rows.sort(key=lambda row: ((row[1] or 0) + (row[2] or 0), row[3] + row[4]), reverse=True)
         return rows[:ROWS_MAX]
 
+    async def _all_queues(self, operation: str, **body: Any) -> list[tuple[float, Mapping[str, Any]]] | None:
+        """Returns the rows of all pages, each with the time of its page. Returns None on failure."""
+        rows: list[tuple[float, Mapping[str, Any]]] = []
+        while response := await self._ask(operation, **body):
+            now_s = time.monotonic()
+            rows += ((now_s, queue) for queue in response["queues"])
+            if response.get("next") is None:
+                return rows
+            body["after"] = response["next"]
+        return None
+
     async def _locks(self) -> list[tuple[str, int]]:
+        if response := await self._ask("lock.list", sort="waiting", limit=ROWS_MAX):
+            return [(each["key"], each["queue_length"]) for each in response["locks"]]
+        # Older releases cannot sort the locks.
         response = await self._ask("lock.graph", limit=PAGE_MAX)
         locks = [(each["name"], each["queue_length"]) for each in response.get("nodes", ()) if each["kind"] == "lock"]
         return sorted(locks, key=lambda row: row[1], reverse=True)[:ROWS_MAX]

@@ -50,6 +50,7 @@ class SchedulesQuery(Struct, forbid_unknown_fields=True):
     prefix: str = ""
     after: str = ""
     limit: Annotated[int, Meta(ge=1, le=PAGE_MAX)] = PAGE_MAX
+    failing: Annotated[bool, Meta(description="only schedules whose last run was missed, refused or skipped")] = False
 
 
 def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_bytes_max: int) -> Schedule:

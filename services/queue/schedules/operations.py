@@ -15,6 +15,7 @@ from ..local.growth import DECLARED_BYTES_MAX
 from ..local.sending import shortage
 from ..replicated.limits import DELIVERY_BYTES_MAX
 from ..replicated.machine import QueueMachine
+from ..replicated.queries import SCANNED_MAX
 from . import bodies
 from .commands import Missed, Unschedule
 from .due_times import shown_moment
@@ -117,16 +118,22 @@ async def unschedule(call: Call[QueueMachine], body: bodies.UnscheduleBody) -> U
 
 @queue.answers("queue.schedules", get("/queue/schedules"), names=NO_NAMES, refuses=READ, example={"prefix": "report"})
 async def schedules(call: Call[QueueMachine], body: bodies.SchedulesQuery) -> Schedules:
-    """List the schedules by name, with their next and last due times."""
+    """List the schedules by name, with their next and last due times.
+
+    With `failing`, a page covers at most 10,000 schedules. So it may have no rows even if more pages follow.
+    """
     machine = await call.linearizable()
     shown: list[Schedule] = []
-    size = 0
+    size, last = 0, ""
     named = machine.store.schedules.named
-    for each in (each for prefix in narrowed(call.prefixes, body.prefix) for each in named(prefix, body.after)):
-        if len(shown) >= body.limit or size >= DELIVERY_BYTES_MAX:
-            return Schedules(schedules=shown, next=shown[-1].name)
-        shown.append(_shown(each))
-        size += len(each.said.payload)
+    matching = (each for prefix in narrowed(call.prefixes, body.prefix) for each in named(prefix, body.after))
+    for scanned, each in enumerate(matching):
+        if len(shown) >= body.limit or size >= DELIVERY_BYTES_MAX or scanned >= SCANNED_MAX:
+            return Schedules(schedules=shown, next=last)
+        last = each.said.name
+        if not body.failing or each.outcome not in (None, "fired"):
+            shown.append(_shown(each))
+            size += len(each.said.payload)
     return Schedules(schedules=shown, next=None)
 
 

@@ -41,6 +41,8 @@ async def filled(served: Queues) -> Queues:
         ("delayed", ["mail-eu", "Mail", "mail-us", "reports"]),
         ("dead", ["mail-eu", "reports", "Mail", "mail-us"]),
         ("oldest", ["mail-eu", "mail-us", "reports", "Mail"]),
+        ("running", ["mail-us", "reports", "Mail", "mail-eu"]),
+        ("bytes", ["mail-eu", "reports", "mail-us", "Mail"]),
     ],
 )
 async def test_listing_is_sorted_by_the_requested_field(filled, sort, names):
@@ -92,6 +94,17 @@ async def test_page_ends_early_if_labels_are_long(served, monkeypatch):
 
         assert [[each["queue"] for each in page["queues"]] for page in (first, second)] == [["a", "b"], ["c"]]
         assert second["next"] is None
+
+
+async def test_activity_has_the_counters_of_all_queues_in_pages(filled, monkeypatch):
+    monkeypatch.setattr(listing, "ACTIVITY_ROWS_MAX", 3)
+
+    _, first = await filled.get("activity")
+    _, second = await filled.get("activity", after=first["next"])
+
+    assert [each["queue"] for each in first["queues"]] == ["Mail", "mail-eu", "mail-us"]
+    reports = {"queue": "reports", "ready": 2, "in_flight": 3, "enqueued_total": 6, "delivered_total": 4}
+    assert (second["queues"], second["next"]) == ([reports], None)
 
 
 @pytest.mark.long

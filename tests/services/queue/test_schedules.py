@@ -52,6 +52,19 @@ async def shown(served: Queues, **query: Any) -> list[dict[str, Any]]:
     return answer["schedules"]
 
 
+async def test_search_for_failing_schedules_continues_after_an_empty_page(served, monkeypatch):
+    monkeypatch.setattr(schedule_operations, "SCANNED_MAX", 2)
+    for schedule in (HOURLY, TICK, TICK | {"name": "z", "dedup_id": "one"}):
+        await served.ok("schedule", schedule)
+    for after_ms in (10_000, 20_000):
+        passed(served, after_ms)
+
+    _, first = await served.get("schedules", failing="true")
+
+    assert (first["schedules"], first["next"]) == ([], "tick")
+    assert [each["name"] for each in await shown(served, failing="true", after="tick")] == ["z"]
+
+
 async def test_cron_schedule_fires_every_monday_at_eight(served):
     """The schedule fires exactly once, never early, and is then due a week later."""
     assert (await served.ok("schedule", WEEKLY))["next_due"] == AT_EIGHT

@@ -342,7 +342,11 @@ def peek_command(cluster: Cluster, msg_id: str | None, limit: int, **filters: An
 @command.command("list")
 @click.option("--prefix", default="", help="Only names with this prefix.")
 @click.option("--contains", metavar="TEXT", help="Only names that contain this text.")
-@click.option("--sort", type=click.Choice((*STATES, "oldest")), help="Sort by this value, highest first.")
+@click.option(
+    "--sort",
+    type=click.Choice((*STATES, "dead_letters", "oldest", "running", "bytes")),
+    help="Sort by this value, highest first. `dead_letters` includes those in a dead-letter queue.",
+)
 @click.option("--after", metavar="QUEUE", help="Start after this queue.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @with_cluster_and_json
@@ -356,7 +360,7 @@ def list_command(cluster: Cluster, limit: int, **filters: Any) -> None:
                 each["queue"],
                 *(each[state] for state in STATES),
                 in_bytes(each["bytes"]),
-                _remarks(each),
+                _remarks(each, filters["sort"]),
             )
             for each in response["queues"]
         ]
@@ -385,8 +389,12 @@ def stats_command(cluster: Cluster, queue: str) -> None:
     cluster.print_response(response, show)
 
 
-def _remarks(queue: dict[str, Any]) -> str:
+def _remarks(queue: dict[str, Any], sort: str | None) -> str:
     remarks = ["paused"] if queue["settings"]["paused"] else []
+    if sort == "oldest" and queue["oldest_age_s"] is not None:
+        remarks.append(f"waiting for {seconds(queue['oldest_age_s'])}")
+    if sort == "running" and queue["oldest_running_s"] is not None:
+        remarks.append(f"running for {seconds(queue['oldest_running_s'])}")
     if count := queue.get("dead_elsewhere"):
         remarks.append(f"{count} dead in {queue['settings']['dead_letter_queue']}")
     return ", ".join(remarks)

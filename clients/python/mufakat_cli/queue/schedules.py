@@ -59,11 +59,14 @@ def unschedule_command(cluster: Cluster, name: str) -> None:
 
 @click.command("schedules")
 @click.option("--prefix", default="", help="Only names with this prefix.")
+@click.option("--failing", is_flag=True, help="Only schedules whose last run was missed, refused or skipped.")
 @click.option("--after", metavar="NAME", help="Start after this name.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @with_cluster_and_json
-def schedules_command(cluster: Cluster, limit: int, **filters: Any) -> None:
+def schedules_command(cluster: Cluster, limit: int, *, failing: bool, **filters: Any) -> None:
     """List the schedules, with their next due time and the outcome of their last run."""
+    # Older releases reject the field, so it is sent only if it is true.
+    filters["failing"] = failing or None
     response = cluster.read_pages("queue.schedules", "schedules", limit, page_max=PAGE_MAX, **filters)
 
     def show() -> None:

@@ -13,15 +13,21 @@ const OUTCOMES = {
 };
 
 export function Schedules({ site, asked }) {
-  const { answer, problem, again } = useAnswer(site, "queue.schedules", withoutEmpty({ after: asked.after, limit: ROWS_MAX }));
+  const isFailing = Boolean(asked.failing);
+  // An older release rejects `failing`, so it is sent only if it is true.
+  const body = withoutEmpty({ after: asked.after, limit: ROWS_MAX, failing: isFailing || "" });
+  const { answer, problem, again } = useAnswer(site, "queue.schedules", body);
   const end = async (name) => {
     await site.ask("queue.unschedule", { name });
     again();
   };
   return html`<section class="card" aria-label="Schedules">
+    <div class="title"><label class="switch"><input type="checkbox" checked=${isFailing}
+      onChange=${() => change({ failing: isFailing ? "" : "only", after: "" })} /> Only if the last run sent nothing</label></div>
     <${Problem} error=${problem} />
-    ${answer && !answer.schedules.length ? html`<p class="quiet">There are no schedules. Use ${
-      html`<code>mufakat queue schedule</code>`} to create one.</p>` : null}
+    ${answer && !answer.schedules.length ? html`<p class="quiet">${answer.next ? "No matches yet. Try the next page."
+      : isFailing ? "No schedule matches."
+      : html`There are no schedules. Use <code>mufakat queue schedule</code> to create one.`}</p>` : null}
     ${answer?.schedules.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Schedules"><table class="stacked">
       <thead><tr><th scope="col">Schedule</th><th scope="col">Queue</th><th scope="col">When</th><th scope="col">Next</th>
         <th scope="col">Last</th><th scope="col" class="number">Messages</th><th scope="col" class="number">Skipped</th>

@@ -13,10 +13,11 @@ const ROWS_MAX = 50;
 /** The sortable columns. On a phone, only the first columns are visible without scrolling. */
 const COLUMNS = {
   name: "Queue", dead: "Dead letters", ready: "Ready", oldest: "Oldest", in_flight: "In flight", delayed: "Delayed",
+  running: "Longest job",
 };
 
 /** Maps the sort order to the message state that opens first. The default is the first state with messages. */
-const OPENED = { dead: "dead", in_flight: "in_flight", delayed: "delayed" };
+const OPENED = { dead: "dead", in_flight: "in_flight", delayed: "delayed", running: "in_flight" };
 
 export function Queues({ site, asked }) {
   const isSchedules = asked.show === "schedules";
@@ -51,7 +52,6 @@ function List({ site, asked }) {
     ${answer?.queues.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="All queues"><table class="queues stacked">
       <thead><tr>
         ${Object.entries(COLUMNS).map(([by, name]) => html`<${SortBy} by=${by} asked=${asked}>${name}<//>`)}
-        <th scope="col" class="number">Longest job</th>
         <th scope="col" class="number">In</th>
         <th scope="col" class="number">Done</th>
       </tr></thead>
