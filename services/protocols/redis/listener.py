@@ -1,7 +1,9 @@
 """Accepts Redis connections, enforces the connection limits, and disconnects slow clients.
 
 A check once per second finds clients that stall in the middle of a command or reply. Idle clients stay connected,
-because Redis clients keep their connections for hours. Each node can act as both a Redis master and a Sentinel.
+because Redis clients keep their connections for hours. The check skips them, so they cost no processor time.
+
+Each node can act as both a Redis master and a Sentinel.
 """
 
 import asyncio
@@ -11,6 +13,7 @@ from itertools import count
 
 from mufakat_server.common.hosts import is_neighbour
 from mufakat_server.common.net.client_limits import Limits, Progress, check_rate, counted_address
+from mufakat_server.common.net.connection_usage import RATE_SECONDS
 from mufakat_server.common.net.listener import CHECK_SECONDS
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import Chore, aligned
@@ -110,12 +113,13 @@ class RedisListener:
         # Each node has its own range, so that a client id which is sent to the wrong node names no client there.
         self._ids = count(1 + int(run_id(context.node_id)[:7], 16))
         self._is_leaving = self._is_closed = False
-        self._progress: dict[RedisConnection, Progress] = {}
+        #: The connections that are not idle, each with the checkpoint of its current transfer.
+        self._checked: dict[RedisConnection, Progress | None] = {}
         context.metrics.redis_connections.watch(lambda: [((), len(self._open))])
         context.connections.append(self._open.keys)
 
     def __call__(self) -> RedisConnection:
-        return RedisConnection(self._on_open, self._on_close)
+        return RedisConnection(self._on_open, self._on_active, self._on_close)
 
     def unencrypted(self) -> asyncio.Protocol:
         return _Unencrypted()
@@ -130,7 +134,7 @@ class RedisListener:
             await asyncio.sleep(aligned(CHECK_SECONDS))
             self._local.subscription_table.send()
             self._local.statistics.measure()
-            for connection in tuple(self._open):
+            for connection in tuple(self._checked):
                 self._look_at(connection, loop.time())
 
     async def hand_over(self) -> None:
@@ -191,6 +195,7 @@ class RedisListener:
         address = counted_address(connection.usage.peer)
         self._open[connection] = address
         self._by_address[address] += 1
+        self._on_active(connection)
         if self._is_closed:
             raise from_api(refused("stopping"))
         limits = self.limits
@@ -219,6 +224,12 @@ class RedisListener:
         self._local.sessions[session] = None
         return session
 
+    def _on_active(self, connection: RedisConnection) -> None:
+        if connection in self._open:
+            connection.is_checked, self._checked[connection] = True, None
+            # Otherwise the next request rate would be averaged over the idle time.
+            connection.usage.measure(asyncio.get_running_loop().time())
+
     def _on_close(self, connection: RedisConnection) -> None:
         if connection.session is not None:
             del self._local.sessions[connection.session]
@@ -227,17 +238,20 @@ class RedisListener:
             forget(connection.session)
             connection.session.end_transaction()
         address = self._open.pop(connection)
-        self._progress.pop(connection, None)
+        self._checked.pop(connection, None)
         self._by_address[address] -= 1
         if not self._by_address[address]:
             del self._by_address[address]
 
     def _look_at(self, connection: RedisConnection, now: float) -> None:
-        connection.usage.measure(now)
+        usage = connection.usage
+        usage.measure(now)
         limits = self._holder_limits if connection.delays_others else self.limits
-        seen, is_too_slow = check_rate(self._progress.pop(connection, None), connection.progress(), now, limits)
-        if seen is not None:
-            self._progress[connection] = seen
+        seen, is_too_slow = check_rate(self._checked.pop(connection, None), connection.progress(), now, limits)
+        is_quiet = usage.idle_s(now) >= RATE_SECONDS and not usage.per_s
+        connection.is_checked = seen is not None or not is_quiet or connection.uses_budget
+        if connection.is_checked:
+            self._checked[connection] = seen
         if is_too_slow:
             self.count_refused("too_slow")
             log.warning("a Redis client is too slow", address=self._open[connection])

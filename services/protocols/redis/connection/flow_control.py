@@ -63,6 +63,11 @@ class FlowControl:
         """True if this connection holds memory that other connections wait for."""
         return bool(self._budget.waiting) and self in self._budget.held
 
+    @property
+    def uses_budget(self) -> bool:
+        """True if this connection holds memory or waits for it. Other connections can then change its `progress`."""
+        return self in self._budget.held or self in self._budget.waiting
+
     def progress(self, *, is_serving: bool) -> tuple[object, int] | None:
         """Returns the kind of the current transfer and its byte count, by which the listener detects slow clients.
         Returns None if the server is not waiting for the client."""

@@ -12,7 +12,7 @@ from mufakat_server.services.protocols.redis.connection import flow_control
 from mufakat_server.services.protocols.redis.resp import parser
 from mufakat_server.services.protocols.redis.resp.errors import CODES
 from tests.helpers import eventually
-from tests.services.protocols.redis.tools import redis_cluster, said
+from tests.services.protocols.redis.tools import block, redis_cluster, said
 
 
 async def test_finished_commands_reply_while_later_commands_wait(redis, client):
@@ -129,6 +129,47 @@ async def test_an_idle_connection_stays_open_but_an_incomplete_command_times_out
         listener._look_at(connection, now)
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await client.heard()
+
+
+def check_until_idle(listener):
+    """Runs the periodic check at later times. Returns the number of connections that it still includes."""
+    for seconds in (0, 10, 20):
+        for connection in tuple(listener._checked):
+            listener._look_at(connection, asyncio.get_running_loop().time() + seconds)
+    return len(listener._checked)
+
+
+async def test_the_periodic_check_skips_idle_blocked_and_subscribed_clients(redis, client, neighbour):
+    await client("PING")
+    await neighbour("SUBSCRIBE", "news")
+    await block(redis, "node1", "BLPOP", "jobs", 0)
+
+    assert check_until_idle(redis.listeners["node1"]) == 0
+    assert [connection.usage.per_s for connection in redis.listeners["node1"]._open] == [0, 0, 0]
+
+
+async def test_the_periodic_check_resumes_for_an_incomplete_command_behind_a_blocking_one(redis, other):
+    listener, blocked = redis.listeners["node1"], await block(redis, "node1", "BLPOP", "jobs", 0)
+    (connection,) = listener._open
+    blocked.writer.write(b"*2\r\n$3\r\nGET")
+    await eventually(lambda: connection.memory()[0])
+    assert check_until_idle(listener) == 0
+
+    await other("RPUSH", "jobs", "a")
+    await eventually(connection.progress)
+
+    assert [*listener._checked] == [connection]
+
+
+async def test_the_periodic_check_resumes_for_a_subscriber_that_does_not_read(redis, client):
+    listener = redis.listeners["node1"]
+    await client("SUBSCRIBE", "news")
+    (connection,) = listener._open
+    assert check_until_idle(listener) == 0
+
+    connection.pause_writing()
+
+    assert [*listener._checked] == [connection]
 
 
 async def test_a_client_over_the_connection_limit_gets_an_error(redis):
