@@ -46,6 +46,9 @@ class LeaderLog(Protocol):
 
     def last_index(self) -> Index: ...
 
+    def command_at(self, index: Index) -> bytes | None:
+        """Returns the command of an entry that is not applied yet, or None if the entry has no command."""
+
     def last_time_ms(self) -> int:
         """Returns the cluster time of the last entry."""
 

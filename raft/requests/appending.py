@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from ..core.raft import RaftCore
-from ..core.types import NOT_OPEN, Index, NodeId, Term
+from ..core.types import NOT_OPEN, EntryKind, Index, NodeId, Term
 from .proposals import Proposals
 
 
@@ -18,6 +18,10 @@ class Appender:
 
     def last_index(self) -> Index:
         return self._core.log.last_index
+
+    def command_at(self, index: Index) -> bytes | None:
+        entry = self._core.log.entry(index)
+        return entry.data if entry.kind == EntryKind.COMMAND else None
 
     def last_time_ms(self) -> int:
         return self._core.log.last_time_ms

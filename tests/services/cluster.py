@@ -81,6 +81,9 @@ class SharedLog(LeaderLog):
     def last_index(self):
         return self.index + len(self.unapplied)
 
+    def command_at(self, index):
+        return self.unapplied[index - self.index - 1]
+
     def last_time_ms(self):
         return self.time_ms
 

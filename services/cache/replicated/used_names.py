@@ -5,7 +5,29 @@ from operator import itemgetter
 
 from mufakat_server.services.base.replicated.command import Command
 
-from .commands import Barrier, ConditionalWrite, Delete, Fill, FillMany, Incr, Invalidate, Joined, Put, PutMany
+from .commands import (
+    Barrier,
+    ConditionalWrite,
+    Delete,
+    Fill,
+    FillMany,
+    Incr,
+    Invalidate,
+    Joined,
+    MarkUsed,
+    Put,
+    PutMany,
+    RenewLeases,
+    ReturnLeases,
+    SetSubscriptions,
+)
+
+#: These commands change only their `written_names`, apart from evicting lines and removing dead or tagged ones. They
+#: also leave the eviction policy and the clocks unchanged.
+PREDICTABLE = frozenset({
+    Barrier, ConditionalWrite, Delete, Fill, FillMany, Incr, Invalidate, MarkUsed, Put, PutMany, RenewLeases,
+    ReturnLeases, SetSubscriptions,
+})  # fmt: skip
 
 
 def tag_name(tag: str) -> str:

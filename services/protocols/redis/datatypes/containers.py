@@ -319,6 +319,7 @@ def pop_first(kind: type[Poppable], staged: StagedChanges, keys: Arguments, is_f
     for key in paced(staged, keys):
         if (found := kind(staged, key)).count:
             return [key, found.pop(is_first, count)]
+        staged.skip(key)
     return NO_ARRAY
 
 

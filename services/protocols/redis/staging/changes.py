@@ -96,7 +96,8 @@ class StagedChanges(Savepoints):
         "_bytes", "_bytes_max", "_find", "_find_script", "_is_partial", "_is_upgraded", "_loaded_before",
         "_pause_steps", "blocked_s", "call", "commands", "context", "database", "intent", "interpreter", "limits",
         "loaded", "long_run", "misses_script", "names", "now_ms", "on_listing", "on_use", "purpose", "reads_replica",
-        "script_steps", "steps", "subscribers", "versions", "wall_ms", "will_be_pinned", "work_steps",
+        "script_steps", "skipped", "steps", "subscribers", "versions", "wall_ms", "will_be_pinned",
+        "work_steps",
     )  # fmt: skip
 
     def __init__(
@@ -137,6 +138,8 @@ class StagedChanges(Savepoints):
         self.commands = self.steps = 0
         #: The lowest purpose of the commands. A full cache rejects producers before workers.
         self.purpose = DRAINING
+        #: The keys in which a command with several keys has found nothing to take.
+        self.skipped: dict[str, None] = {}
         # The remaining attributes describe the current command, transaction or script.
         self.database = 0
         #: The client for permission checks. None skips them; `FLUSHDB`, for example, selects only permitted keys.
@@ -299,6 +302,10 @@ class StagedChanges(Savepoints):
             return True
         self.intent.missing[self.name(key)] = None
         return False
+
+    def skip(self, key: bytes) -> None:
+        """Records that the command has read this key, and goes on to its next key."""
+        self.skipped[self.name(key)] = None
 
     def get(self, key: bytes) -> bytes | None:
         """Returns a string as Redis clients see it, or None for a missing key. Raises WRONGTYPE for other types."""

@@ -33,11 +33,16 @@ VERSION_WEIGHT, CHANGE_WEIGHT, SPLICE_WEIGHT, ELEMENT_WEIGHT = 100, 400, 500, 40
 GROWTH_STEPS = 40
 
 
-def conditional_write_of(batch: Batch, node: str, boot: str, seen_index: int) -> ConditionalWrite:
-    staged = batch.staged
+def conditional_write_of(
+    batch: Batch, node: str, boot: str, seen_index: int, unchecked: Iterable[str] = ()
+) -> ConditionalWrite:
+    """Returns the write of a batch. It does not check the versions of the keys in `unchecked`."""
+    staged, versions = batch.staged, dict(batch.versions())
+    for name in unchecked:
+        versions.pop(name, None)
     changes, drafts, copied_expiries, claimed = _fields_of(staged.changes.items())
     return ConditionalWrite(
-        tuple(dict(batch.versions()).items()),
+        tuple(versions.items()),
         tuple(changes),
         node,
         scripts=tuple(staged.loaded.values()),

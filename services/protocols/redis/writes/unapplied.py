@@ -10,11 +10,12 @@ from itertools import islice
 
 from msgspec import Struct
 
-from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, Edit
+from mufakat_server.services.cache.replica import CacheReplica
+from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, Edit, decode
 from mufakat_server.services.cache.replicated.directory import Directories
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.precomputed import Precomputed
-from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.services.cache.replicated.used_names import PREDICTABLE, written_names
 
 from ..resp.expiry_options import StoredTtl
 from ..staging.changes import StagedChanges
@@ -26,6 +27,8 @@ BATCHES_MAX = 2
 #: While a batch is not applied, the next one needs this share of its requests. Each entry has a fixed cost, and
 #: without this rule the first request to arrive would get an entry for itself.
 NEXT_BATCH_SHARE = 0.8
+#: `stable_keys` examines at most this many unapplied entries, and decodes at most this many bytes of them.
+EXAMINED_ENTRIES_MAX, EXAMINED_BYTES_MAX = 200, 256 << 10
 
 _NO_HOLDERS = Directories().empty
 
@@ -60,8 +63,9 @@ class Appended(Struct):
 
 
 class Unapplied:
-    def __init__(self, store: LineStore) -> None:
-        self._store = store
+    def __init__(self, node: CacheReplica) -> None:
+        self._node = node
+        self._store = node.machine.inner.store
         #: Newest first.
         self.batches: deque[Appended] = deque()
 
@@ -115,3 +119,40 @@ class Unapplied:
 
     def pins(self, name: str) -> bool:
         return any((change := each.batch.staged.changes.get(name)) and change.is_pinned for each in self.batches)
+
+    def stable_keys(self, staged: StagedChanges) -> list[str]:
+        """Returns the skipped keys of a batch that no unapplied entry can change, whether it succeeds or fails. Their
+        version checks would pass, provided that the batch is the next entry and no large commit is open."""
+        written, store = self._written_names(), self._store
+        if written is None:
+            return []
+        may_evict, stable = self._node.applied_index() < self._node.leader_log.last_index(), []
+        for name in staged.skipped:
+            if name in written or name in staged.changes:
+                continue
+            line = store.row(name)
+            if line is None or (
+                not line.tags
+                and store.is_live(line, staged.now_ms)
+                and (store.policy.protects[line.category] or not may_evict)
+            ):
+                stable.append(name)
+        return stable
+
+    def _written_names(self) -> set[str] | None:
+        """Returns the keys that the unapplied entries of all protocols write, or None if they are unknown."""
+        log = self._node.leader_log
+        indexes = range(self._node.applied_index() + 1, log.last_index() + 1)
+        if len(indexes) > EXAMINED_ENTRIES_MAX:
+            return None
+        own, size = {each.index: each.batch.staged.changes for each in self.batches}, 0
+        written: set[str] = set()
+        for index in indexes:
+            if index in own:
+                written.update(own[index])
+            elif (data := log.command_at(index)) is not None:
+                size += len(data)
+                if size > EXAMINED_BYTES_MAX or type(command := decode(data)) not in PREDICTABLE:
+                    return None
+                written.update(written_names(command))
+        return written

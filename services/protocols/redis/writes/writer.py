@@ -72,7 +72,7 @@ class Writer:
         self._views = views
         self._long_interpreter = self._views.new_interpreter()
         self._reservations = Reservations(self._node)
-        self._unapplied = Unapplied(self._store)
+        self._unapplied = Unapplied(self._node)
         self._origins: dict[tuple[str, str, bool], Origin] = {}
         self._serial_until_index = 0
         self._blocked: list[Waiting] = []
@@ -214,9 +214,12 @@ class Writer:
                 finally:
                     if verdict is not Verdict.RAN:
                         (self._blocked if verdict is Verdict.BLOCKED else self._long).append((origin, job))
-            if batch.staged.invalidations is not None:
-                batch.staged.invalidations.remove_covered()
-            write = conditional_write_of(batch, origin.node, origin.boot, origin.seen_index)
+            staged = batch.staged
+            if staged.invalidations is not None:
+                staged.invalidations.remove_covered()
+            # A worker that waits for hundreds of keys would otherwise write all their names for each job.
+            unchecked = self._unapplied.stable_keys(staged) if staged.skipped and not is_large_open else ()
+            write = conditional_write_of(batch, origin.node, origin.boot, origin.seen_index, unchecked)
             return encode_command(write), write.edits
         except Exception as error:
             log.error("a command failed", repr(type(error)), exc_info=error)
