@@ -10,6 +10,7 @@ from typing import Any
 
 #: The kinds of rows. Each row stores one number. For the first three kinds, it counts the node's subscribers. For
 #: `BLOCKED`, it is the arrival time (on the cluster's replicated clock) of the node's oldest client for that key.
+#: That client may have left since.
 CHANNEL, PATTERN, SHARD, BLOCKED = range(4)
 
 #: The memory that is counted for each channel or key, in addition to its name.

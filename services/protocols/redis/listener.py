@@ -132,6 +132,7 @@ class RedisListener:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(aligned(CHECK_SECONDS))
+            self._local.waiters.remove_unused(loop.time())
             self._local.subscription_table.send()
             self._local.statistics.measure()
             for connection in tuple(self._checked):

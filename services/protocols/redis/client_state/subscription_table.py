@@ -1,9 +1,9 @@
 """Maintains the replicated table of the subscriptions and blocked commands of Redis clients.
 
 A row maps (node, kind, name) to a number. If the kind is a Pub/Sub channel or pattern, the number counts the node's
-subscribers. If it is a key that commands such as `BLPOP` wait for, the number is the time at which the first client
-began to wait. Rows of disconnected nodes are ignored. A node compares its rows with its actual clients after each log
-entry that changes the rows, and after loading a snapshot. This repairs the rows after a restart or a lost entry.
+subscribers. If it is a key that commands such as `BLPOP` wait for, the number is an arrival time (see the module
+`waiters`). Rows of disconnected nodes are ignored. A node compares its rows with its own numbers after each
+log entry that changes the rows, and after loading a snapshot. This repairs the rows after a restart or a lost entry.
 """
 
 import asyncio

@@ -5,9 +5,13 @@ wakes one client per element, oldest first. Waking removes no element: each clie
 
 For each key, a node publishes the arrival time of its oldest client in a replicated table. If another node has an
 older client, that client goes first. This node waits for at most `PATIENCE_SECONDS`, as the other node may be frozen.
+
+A published time may be too early, and a row may outlast its clients. That matters only while the key has an element,
+so the node corrects the row then. A client that blocks again on the same keys therefore writes nothing.
 """
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import NamedTuple
@@ -20,7 +24,7 @@ from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import SUBSCRIPTIONS_TOPIC, SetSubscriptions
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
-from mufakat_server.services.cache.replicated.subscriptions import BLOCKED
+from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, NAME_OVERHEAD_BYTES
 
 from .subscription_table import SubscriptionTable
 
@@ -29,6 +33,11 @@ PATIENCE_SECONDS = 0.1
 WOKEN_PER_TURN_MAX = 100
 #: Consumer group names are truncated to this length in the table. A collision of two names only causes a short delay.
 GROUP_BYTES_MAX = 256
+#: A node keeps the rows that no client waits for up to this age and this total size, because workers return.
+UNUSED_SECONDS_MAX, UNUSED_BYTES_MAX = 300, 4 << 20
+
+#: `(kind, group, after)` of a `Demand`. A value can serve either all clients with the same terms, or none.
+_Terms = tuple[str, bytes | None, int]
 
 
 class Demand(NamedTuple):
@@ -41,6 +50,12 @@ class Demand(NamedTuple):
     group: bytes | None
     #: Returns how many clients a value can serve, or None if the command would fail. For a missing key, pass None.
     supply: Callable[[Collection | None], int | None]
+    #: For `XREAD`, the id after which the client reads.
+    after: int = 0
+
+    @property
+    def terms(self) -> _Terms:
+        return self.kind, self.group, self.after
 
     @property
     def row(self) -> bytes:
@@ -67,6 +82,8 @@ class Waiter:
         self.arrived_ms = arrived_ms
         #: Pending while the client sleeps. Done once the client is woken to try its command.
         self.woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        #: The queue that has woken the client, until it sleeps again.
+        self.offered: _Queue | None = None
         #: The reason why the client must stop waiting.
         self.error: Exception | None = None
         self._on_end: Callable[[], None] = lambda: None
@@ -84,10 +101,12 @@ class Waiter:
 
 
 class _Queue:
-    """The clients that compete for one key, oldest first."""
+    """The clients that wait for one key on the same terms, oldest first."""
 
-    def __init__(self) -> None:
-        self.waiters: dict[Waiter, Demand] = {}
+    def __init__(self, demand: Demand) -> None:
+        self.demand = demand
+        self.row = demand.row
+        self.waiters: dict[Waiter, None] = {}
         #: Limits how long this node lets an older client of another node go first. Then `is_impatient` is set.
         self.timer: asyncio.TimerHandle | None = None
         self.is_impatient = False
@@ -102,12 +121,15 @@ class Waiters:
     def __init__(self, node: CacheReplica, subscription_table: SubscriptionTable) -> None:
         self._node = node
         self._subscription_table = subscription_table
-        #: Key -> `(kind, group)` -> queue.
-        self._queues: dict[str, dict[tuple[str, bytes | None], _Queue]] = {}
+        #: Key -> terms -> queue.
+        self._queues: dict[str, dict[_Terms, _Queue]] = {}
+        #: The queues that have a row but no client, each with the time at which its last client left, oldest first.
+        self._unused: OrderedDict[_Queue, float] = OrderedDict()
+        self._unused_bytes = 0
         self._all: dict[Waiter, None] = {}
         #: The keys that must be checked for clients to wake.
         self._changed: dict[str, None] = {}
-        #: Functions that cancel the event subscriptions, which exist only while a client is blocked.
+        #: Functions that cancel the event subscriptions, which exist only while there is a queue.
         self._unsubscribe: list[Callable[[], None]] = []
 
     def __len__(self) -> int:
@@ -118,8 +140,8 @@ class Waiters:
         for demand in demands:
             supply, older = self._supply(demand, is_new=True), 0
             if supply and demand.group is not None:
-                queue = self._queues.get(demand.name, {}).get((demand.kind, demand.group))
-                older = len(queue.waiters if queue else ()) + len(self._arrivals_elsewhere(demand))
+                queue = self._queues.get(demand.name, {}).get(demand.terms)
+                older = len(queue.waiters if queue else ()) + len(self._arrivals_elsewhere(demand.row))
             if supply > older:
                 return True
         return False
@@ -139,10 +161,14 @@ class Waiters:
         waiter = Waiter(distinct, max(1, self._node.cluster_time_ms()))
         self._all[waiter] = None
         for demand in distinct:
-            queue = self._queues.setdefault(demand.name, {}).setdefault((demand.kind, demand.group), _Queue())
-            queue.waiters[waiter] = demand
-            if len(queue.waiters) == 1 and demand.group is not None:
-                self._subscription_table.set(BLOCKED, demand.row, waiter.arrived_ms)
+            queues = self._queues.setdefault(demand.name, {})
+            if (queue := queues.get(terms := demand.terms)) is not None:
+                self._mark_used(queue)
+                queue.waiters[waiter] = None
+            else:
+                queue = queues[terms] = _Queue(demand)
+                queue.waiters[waiter] = None
+                self._publish(queue)
         if not self._unsubscribe:
             self._unsubscribe = [
                 self._node.subscribe(TRANSITION_TOPIC, self._on_transitions),
@@ -156,7 +182,7 @@ class Waiters:
     async def sleep(self, waiter: Waiter, deadline: float | None) -> bool:
         """Waits until the client should try its command. Returns False at the deadline. Raises `Waiter.error`."""
         if waiter.error is None:
-            waiter.woken = asyncio.get_running_loop().create_future()
+            waiter.woken, waiter.offered = asyncio.get_running_loop().create_future(), None
             self._examine(demand.name for demand in waiter.demands)
             try:
                 async with asyncio.timeout_at(deadline):
@@ -170,21 +196,48 @@ class Waiters:
     def leave(self, waiter: Waiter) -> None:
         del self._all[waiter]
         self._subscription_table.release(demand.row for demand in waiter.demands)
+        now_s = asyncio.get_running_loop().time()
         for demand in waiter.demands:
-            queues = self._queues[demand.name]
-            queue = queues[demand.kind, demand.group]
+            queue = self._queues[demand.name][demand.terms]
             del queue.waiters[waiter]
-            if demand.group is not None:
-                first_arrived_ms = next(iter(queue.waiters)).arrived_ms if queue.waiters else 0
-                self._subscription_table.set(BLOCKED, demand.row, first_arrived_ms)
-            if not queue.waiters:
+            if demand.group is None or queue is waiter.offered:
+                # A busy key soon gets its next element. Other nodes should not have to wait for the correction then.
+                self._publish(queue)
+            elif not queue.waiters:
                 queue.reset_patience()
-                del queues[demand.kind, demand.group]
-            if not queues:
-                del self._queues[demand.name]
+                self._unused[queue] = now_s
+                self._unused_bytes += NAME_OVERHEAD_BYTES + len(queue.row)
+        self.remove_unused(now_s)
         # The client may leave without taking the element that it was woken for. Offer it to the next client.
         self._examine(demand.name for demand in waiter.demands if demand.group is not None)
-        while self._unsubscribe and not self._all:
+
+    def remove_unused(self, now_s: float) -> None:
+        """Removes the unused rows that exceed a limit. Call this periodically, with the time of the event loop."""
+        while self._unused:
+            queue, since_s = next(iter(self._unused.items()))
+            if self._unused_bytes <= UNUSED_BYTES_MAX and now_s - since_s < UNUSED_SECONDS_MAX:
+                return
+            self._publish(queue)
+
+    def _mark_used(self, queue: _Queue) -> None:
+        if self._unused.pop(queue, None) is not None:
+            self._unused_bytes -= NAME_OVERHEAD_BYTES + len(queue.row)
+
+    def _publish(self, queue: _Queue) -> None:
+        """Corrects the row of a queue. Removes a queue that has no client."""
+        demand, table = queue.demand, self._subscription_table
+        arrived_ms = next(iter(queue.waiters)).arrived_ms if queue.waiters else 0
+        if demand.group is not None and table.own(BLOCKED).get(queue.row, 0) != arrived_ms:
+            table.set(BLOCKED, queue.row, arrived_ms)
+        if queue.waiters:
+            return
+        queue.reset_patience()
+        self._mark_used(queue)
+        queues = self._queues[demand.name]
+        del queues[demand.terms]
+        if not queues:
+            del self._queues[demand.name]
+        while self._unsubscribe and not self._queues:
             self._unsubscribe.pop()()
 
     def _supply(self, demand: Demand, *, is_new: bool = False) -> float:
@@ -200,10 +253,9 @@ class Waiters:
         supply = demand.supply(value)
         return inf if supply is None else supply
 
-    def _arrivals_elsewhere(self, demand: Demand) -> list[tuple[int, str]]:
-        """Returns `(arrival time of its oldest client, node id)` for each other node that has competing clients."""
-        row, own = demand.row, self._node.id
-        tables = self._subscription_table.rows(BLOCKED)
+    def _arrivals_elsewhere(self, row: bytes) -> list[tuple[int, str]]:
+        """Returns `(arrival time of its oldest client, node id)` for each other node that has this row."""
+        own, tables = self._node.id, self._subscription_table.rows(BLOCKED)
         return [(rows[row], node) for node, rows in tables if node != own and row in rows]
 
     def _examine(self, names: Iterable[str]) -> None:
@@ -217,38 +269,42 @@ class Waiters:
         if not self._node.machine.has_state:
             return  # All keys are examined after the restore.
         for name in changed:
-            for queue in self._queues.get(name, {}).values():
+            for queue in [*self._queues.get(name, {}).values()]:
                 left = self._wake_queue(queue, left)
             if not left:
                 self._examine([name])
 
     def _wake_queue(self, queue: _Queue, left: int) -> int:
         """Wakes the clients that the key can serve, but at most `left`. Returns how many more may be woken."""
-        first = next(iter(queue.waiters.values()))
-        competes = first.group is not None
-        supply = self._supply(first) if competes else inf
+        demand, supply = queue.demand, self._supply(queue.demand)
         if not supply:
             queue.reset_patience()
             return left
-        elsewhere = self._arrivals_elsewhere(first) if competes and not queue.is_impatient else []
-        for waiter, demand in queue.waiters.items():
+        if not queue.waiters:
+            self._publish(queue)
+            return left
+        competes = demand.group is not None
+        elsewhere = self._arrivals_elsewhere(queue.row) if competes and not queue.is_impatient else []
+        for waiter in queue.waiters:
             if not supply or not left:
                 break
-            supply -= 1
-            if waiter.woken.done() or not (competes or self._supply(demand)):
+            supply -= competes
+            if waiter.woken.done():
                 continue
             if elsewhere and min(elsewhere) < (waiter.arrived_ms, self._node.id):
+                # The other node may in turn wait because of an outdated row of this node.
+                self._publish(queue)
                 if queue.timer is None:
-                    loop = asyncio.get_running_loop()
-                    queue.timer = loop.call_later(PATIENCE_SECONDS, self._lose_patience, queue, first.name)
+                    queue.timer = asyncio.get_running_loop().call_later(PATIENCE_SECONDS, self._lose_patience, queue)
                 break
+            waiter.offered = queue
             waiter.woken.set_result(None)
             left -= 1
         return left
 
-    def _lose_patience(self, queue: _Queue, name: str) -> None:
+    def _lose_patience(self, queue: _Queue) -> None:
         queue.is_impatient = True
-        self._examine([name])
+        self._examine([queue.demand.name])
 
     def _on_transitions(self, transitions: Iterable[Transition]) -> None:
         for each in transitions:

@@ -105,7 +105,7 @@ def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
     numbers = [_after(staged, key, word) for key, word in zip(given.keys, given.ids, strict=True)]
     # If a key is given twice, wait for entries after the lower of its two ids.
     lowest = dict(sorted(zip(names, numbers, strict=True), reverse=True))
-    demands = [Demand(name, STREAM, None, partial(count_after, number)) for name, number in lowest.items()]
+    demands = [Demand(name, STREAM, None, partial(count_after, number), number) for name, number in lowest.items()]
     ids = [word if word == b"+" else id_text(number) for word, number in zip(given.ids, numbers, strict=True)]
     return Wait([*arguments[: -len(ids)], *ids], given.timeout_ms, demands)
 
@@ -119,6 +119,8 @@ def xread(staged: StagedChanges, arguments: Arguments) -> Any:
         after = stream.last_entry_id - 1 if word == b"+" else _after(staged, key, word)
         if entries := stream.entries_after(after, given.count, room):
             found.append((key, [*entries.values()]))
+        else:
+            staged.skip(key)
     return found or NO_ARRAY
 
 
@@ -144,6 +146,8 @@ def xreadgroup(staged: StagedChanges, arguments: Arguments) -> Any:
             found.append((key, _deliver_again(group, given, id_of(word), room)))
         elif entries := _deliver(group, given, room):
             found.append((key, entries))
+        else:
+            staged.skip(key)
     return found or NO_ARRAY
 
 
