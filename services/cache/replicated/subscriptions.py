@@ -26,13 +26,13 @@ class Subscriptions:
         self.tables: dict[tuple[str, int], dict[bytes, int]] = {}
         #: Log index of the last entry that changed a number of subscribers.
         self.version = 0
-        #: The memory of all rows. It does not affect the result of a command.
-        self.bytes = 0
+        #: The memory of all rows, and of the rows of subscribers. It does not affect the result of a command.
+        self.bytes = self.subscribed_bytes = 0
 
     def set(self, index: int, node: str, items: Iterable[Subscription]) -> None:
         for kind, name, number in items:
             table = self.tables.setdefault((node, kind), {})
-            self.bytes += (bool(number) - (name in table)) * (NAME_OVERHEAD_BYTES + len(name))
+            self._count(kind, (bool(number) - (name in table)) * (NAME_OVERHEAD_BYTES + len(name)))
             if number:
                 table[name] = number
             else:
@@ -53,7 +53,12 @@ class Subscriptions:
         else:
             _, node, kind, name, number = row
             self.tables.setdefault((node, kind), {})[name] = number
-            self.bytes += NAME_OVERHEAD_BYTES + len(name)
+            self._count(kind, NAME_OVERHEAD_BYTES + len(name))
+
+    def _count(self, kind: int, size: int) -> None:
+        self.bytes += size
+        if kind != BLOCKED:
+            self.subscribed_bytes += size
 
 
 def _rows(version: int, tables: list[tuple[tuple[str, int], dict[bytes, int]]]) -> Iterator[list[Any]]:

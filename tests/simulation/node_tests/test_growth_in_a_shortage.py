@@ -8,6 +8,7 @@ import pytest
 
 import mufakat
 from mufakat_server.services.base.node.space import guard
+from mufakat_server.services.protocols.redis.client_state import waiters as redis_waiters
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import WITH_REDIS, call, leader_first, post, redis, sqs
 from tests.services.protocols.redis.tools import RedisClient
@@ -318,7 +319,8 @@ def test_python_caller_without_a_lease_computes_its_value_at_once():
 
 
 @in_each_shortage
-def test_redis_channels_stop_growing_after_their_reserve_but_workers_can_block(fill):
+def test_redis_channels_stop_growing_after_their_reserve_but_workers_can_block(fill, monkeypatch):
+    monkeypatch.setattr(redis_waiters, "UNUSED_SECONDS_MAX", 1)
     with cluster("cache") as world:
         fill_cache(world, fill)
 
@@ -338,5 +340,15 @@ def test_redis_channels_stop_growing_after_their_reserve_but_workers_can_block(f
         assert "OOM" not in str(replies[1_000]) and "OOM" in str(replies[-1])
         assert "OOM" in str(new) and "OOM" not in str(known) and "OOM" not in str(popped)
         assert MIB - 2_000 < size < MIB + 10_000
-        world.sleep(1)
+        world.sleep(redis_waiters.UNUSED_SECONDS_MAX + 2)
         assert footprint(world, "cache").other_bytes == 0
+
+
+def test_unused_rows_of_blocked_commands_leave_the_reserve_to_channels():
+    with cluster("cache") as world:
+        fill_cache(world, fill_memory)
+        for first in range(0, 2_000, 500):
+            world.run(redis(world, "n1", "BLPOP", *(f"{first + number:050}" for number in range(500)), "0.1"))
+        assert footprint(world, "cache").other_bytes > MIB
+
+        assert "OOM" not in str(world.run(redis(world, "n1", "SUBSCRIBE", "news")))

@@ -80,12 +80,12 @@ class SubscriptionTable:
 
     def check_room(self, kind: int, names: Iterable[bytes]) -> None:
         """Raises `RedisError` if the group's room has no space for new rows with these names. Blocked commands skip
-        this check, because workers need them to empty a queue."""
+        this check, because workers need them to empty a queue. Their rows may be unused, so they do not count."""
         machine = self._node.machine
         if not machine.has_state or (room := machine.limits.room) is None:
             return
         store, growth = machine.inner.store, _bytes_of(name for name in names if name not in self._numbers[kind])
-        if growth and store.subscriptions.bytes + growth > max(RESERVE_BYTES, spare_bytes(store, room)):
+        if growth and self.replicated.subscribed_bytes + growth > max(RESERVE_BYTES, spare_bytes(store, room)):
             _, limit = room.lowest()
             raise RedisError(f"OOM no space for a new channel or pattern. {SHORTAGES[limit]}")
 
