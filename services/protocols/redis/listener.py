@@ -13,7 +13,6 @@ from itertools import count
 
 from mufakat_server.common.hosts import is_neighbour
 from mufakat_server.common.net.client_limits import Limits, Progress, check_rate, counted_address
-from mufakat_server.common.net.connection_usage import RATE_SECONDS
 from mufakat_server.common.net.listener import CHECK_SECONDS
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import Chore, aligned
@@ -228,7 +227,6 @@ class RedisListener:
     def _on_active(self, connection: RedisConnection) -> None:
         if connection in self._open:
             connection.is_checked, self._checked[connection] = True, None
-            # Otherwise the next request rate would be averaged over the idle time.
             connection.usage.measure(asyncio.get_running_loop().time())
 
     def _on_close(self, connection: RedisConnection) -> None:
@@ -245,12 +243,10 @@ class RedisListener:
             del self._by_address[address]
 
     def _look_at(self, connection: RedisConnection, now: float) -> None:
-        usage = connection.usage
-        usage.measure(now)
+        connection.usage.measure(now)
         limits = self._holder_limits if connection.delays_others else self.limits
         seen, is_too_slow = check_rate(self._checked.pop(connection, None), connection.progress(), now, limits)
-        is_quiet = usage.idle_s(now) >= RATE_SECONDS and not usage.per_s
-        connection.is_checked = seen is not None or not is_quiet or connection.uses_budget
+        connection.is_checked = seen is not None or not connection.usage.is_quiet(now) or connection.uses_budget
         if connection.is_checked:
             self._checked[connection] = seen
         if is_too_slow:

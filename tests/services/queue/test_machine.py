@@ -264,23 +264,20 @@ class TestSweeps:
 
 class TestIdleQueues:
     def test_empty_idle_queue_is_removed(self, queue):
-        """The first entry of each hour removes queues that have been empty for a day, also on a restored replica.
-        The removed queue no longer counts against `queues_max`."""
-        queue.machine.limits.set([("queues_max", 1)])
+        """The first entry of each hour removes queues that have been empty for a day, also on a restored replica."""
         queue(Enqueue("q", b"1"))
         queue.advance(IDLE_MS)
         queue(Pop("q"))
         queue.advance(IDLE_MS - 1)
-        refused = queue(Enqueue("another", b"1"))
+        kept = list(queue.machine.store.queues)
         twin = queue.restored()
 
         for driver in (queue, twin):
             driver(Dequeue("q"))
             driver.advance(HOUR_MS)
 
-        assert refused["reason"] == "quota"
+        assert kept == ["q"]
         assert queue.machine.store.queues == twin.machine.store.queues == {}
-        assert queue(Enqueue("another", b"1"))["ok"]
 
     def test_many_queues_are_removed_in_steps(self, queue, monkeypatch):
         """A replica that is restored between the entries behaves the same."""

@@ -196,7 +196,7 @@ BUGS = (
     Bug(
         "wake_up_goes_with_its_consumer",
         f"{_WAITING}:WaitList.leave",
-        "if was_awake:",
+        "if was_awake or (0 < len(self.blocked) == len(self.waiters) and self.ready()):",
         "if False:",
         group="queue",
         symptom="a message is ready, and the next consumer in line sleeps on",
