@@ -115,9 +115,7 @@ async def lost_locks(nodes: Nodes, count: int) -> int:
         known = (await client.ask("lock.list", {"limit": 1, "totals": True}, changes=False))["totals"]["locks"]
         lost = sum(hold.lost for hold in holds)
         print(f"{count:,} locks with a ttl of {TTL_SECONDS} s: {lost} lost, and the cluster has {known:,}.")
-        print(
-            f"Renewals use {node_share:.0%} of a processor at each node, and {client_share:.0%} at the client."
-        )
+        print(f"Renewals use {node_share:.0%} of a processor at each node, and {client_share:.0%} at the client.")
         for first in range(0, count, STEP):
             await asyncio.gather(*(hold.release() for hold in holds[first : first + STEP]))
     return max(lost, count - int(known))

@@ -179,7 +179,7 @@ async def publish(clients, size):
 
 
 async def run_a_script(clients, size):
-    script = "for i = 1, tonumber(ARGV[1]) do redis.call('hset', KEYS[1], i, ARGV[2]) end"
+    script = "for i = 1, tonumber(ARGV[1]) do redis.call('hset', KEYS[1], 100000 + i, ARGV[2]) end"
     await clients.command("EVAL", script, 1, "hash", size, clients.new_name())
 
 
@@ -206,7 +206,7 @@ DIMENSIONS = (
     Dimension("subscriptions", "queue", add_subscription, job),
     Dimension("subscriptions of one queue", "queue", add_subscription_of_one_queue, job_for_a_subscription),
     Dimension("HTTP long polls", "queue", add_long_poll, job),
-    Dimension("SQS long polls", "queue", add_sqs_poll, job, idle_seconds=6),
+    Dimension("SQS long polls", "queue", add_sqs_poll, job, idle_seconds=4),
     Dimension("message groups", "queue", add_message_group, job_of_a_group),
     Dimension("schedules", "queue", add_schedule, change_schedule),
     Dimension("held locks", "lock", add_hold, lock_and_release),
@@ -237,8 +237,8 @@ DIMENSIONS = (
         "cache",
         nothing,
         run_a_script,
-        linear=("calls", "log_bytes"),
-        reason="Each command has an effect.",
+        linear=("calls", "log_bytes", "messages"),
+        reason="Each command has an effect, and a large commit takes several entries.",
     ),
     Dimension("streams", "cache", add_stream, write_through_both_ports),
     Dimension("HTTP connections", "cache", add_http_connection, write_through_both_ports),

@@ -4,7 +4,6 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from statistics import median
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -18,7 +17,7 @@ from tests.simulation.scaling.clients import Clients
 FACTOR, GROWTH_MAX = 10, 1.3
 #: The default of the smaller size.
 SIZE = 200
-#: Some samples of an operation include a heartbeat or a timer. The median ignores them.
+#: Some samples of an operation include a heartbeat or a timer. The minimum ignores them.
 SAMPLES = 9
 #: The time between two samples. It is not a multiple of any timer's period.
 PAUSE_SECONDS = 0.0637
@@ -27,7 +26,7 @@ REST_SECONDS = 0.008
 #: The nodes finish the work of their start, and of a new size, within this time.
 SETTLE_SECONDS = 4
 #: After this time without requests, a connection's request rate is 0.
-QUIET_SECONDS = 8
+QUIET_SECONDS = 10
 
 
 class Cost(NamedTuple):
@@ -147,4 +146,4 @@ def _costs(dimension: Dimension, size: int) -> tuple[Cost, Cost]:
         clients.check()
         assert world.failures == []
     per_minute = Cost(*(each * 60 / dimension.idle_seconds for each in idle))
-    return Cost(*map(median, zip(*samples, strict=True))), per_minute
+    return Cost(*map(min, zip(*samples, strict=True))), per_minute

@@ -15,7 +15,8 @@ each_dimension = pytest.mark.parametrize("dimension", DIMENSIONS, ids=lambda eac
 
 
 def quick_violations(dimension):
-    return measure(replace(dimension, idle_seconds=SHORT_SECONDS), SMALL_SIZE).violations(dimension)
+    shortened = replace(dimension, idle_seconds=min(dimension.idle_seconds, SHORT_SECONDS))
+    return measure(shortened, SMALL_SIZE).violations(dimension)
 
 
 @each_dimension
