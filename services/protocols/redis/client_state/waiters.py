@@ -31,6 +31,8 @@ from .subscription_table import SubscriptionTable
 PATIENCE_SECONDS = 0.1
 #: Maximum number of clients that are woken in one iteration of the event loop.
 WOKEN_PER_TURN_MAX = 100
+#: A node that has let the patience run out loses its turn for this time, or until it corrects a row.
+SILENT_SECONDS = 5.0
 #: Consumer group names are truncated to this length in the table. A collision of two names only causes a short delay.
 GROUP_BYTES_MAX = 256
 #: A node keeps the rows that no client waits for up to this age and this total size, because workers return.
@@ -127,6 +129,8 @@ class Waiters:
         self._unused: OrderedDict[_Queue, float] = OrderedDict()
         self._unused_bytes = 0
         self._all: dict[Waiter, None] = {}
+        #: Node id -> the time until which its rows are ignored.
+        self._silent_until_s: dict[str, float] = {}
         #: The keys that must be checked for clients to wake.
         self._changed: dict[str, None] = {}
         #: Functions that cancel the event subscriptions, which exist only while there is a queue.
@@ -256,7 +260,10 @@ class Waiters:
     def _arrivals_elsewhere(self, row: bytes) -> list[tuple[int, str]]:
         """Returns `(arrival time of its oldest client, node id)` for each other node that has this row."""
         own, tables = self._node.id, self._subscription_table.rows(BLOCKED)
-        return [(rows[row], node) for node, rows in tables if node != own and row in rows]
+        now_s, silent = asyncio.get_running_loop().time(), self._silent_until_s
+        return [
+            (rows[row], node) for node, rows in tables if node != own and row in rows and silent.get(node, 0) <= now_s
+        ]
 
     def _examine(self, names: Iterable[str]) -> None:
         was_idle = not self._changed
@@ -304,6 +311,8 @@ class Waiters:
 
     def _lose_patience(self, queue: _Queue) -> None:
         queue.is_impatient = True
+        if self._node.machine.has_state and (elsewhere := self._arrivals_elsewhere(queue.row)):
+            self._silent_until_s[min(elsewhere)[1]] = asyncio.get_running_loop().time() + SILENT_SECONDS
         self._examine([queue.demand.name])
 
     def _on_transitions(self, transitions: Iterable[Transition]) -> None:
@@ -312,6 +321,7 @@ class Waiters:
                 self._examine((each.key,))
 
     def _on_subscriptions(self, command: SetSubscriptions) -> None:
+        self._silent_until_s.pop(command.node, None)
         self._examine(name.partition(b"\0")[0].decode() for kind, name, _ in command.items if kind == BLOCKED)
 
     def _end_all(self, error: RaftError) -> None:

@@ -123,21 +123,18 @@ class Unapplied:
     def stable_keys(self, staged: StagedChanges) -> list[str]:
         """Returns the skipped keys of a batch that no unapplied entry can change, whether it succeeds or fails. Their
         version checks would pass, provided that the batch is the next entry and no large commit is open."""
-        written, store = self._written_names(), self._store
+        written = self._written_names()
         if written is None:
             return []
-        may_evict, stable = self._node.applied_index() < self._node.leader_log.last_index(), []
-        for name in staged.skipped:
-            if name in written or name in staged.changes:
-                continue
-            line = store.row(name)
-            if line is None or (
-                not line.tags
-                and store.is_live(line, staged.now_ms)
-                and (store.policy.protects[line.category] or not may_evict)
-            ):
-                stable.append(name)
-        return stable
+        unwritten = (name for name in staged.skipped if name not in written and name not in staged.changes)
+        return [name for name in unwritten if self._changes_only_by_writes(name)]
+
+    def _changes_only_by_writes(self, name: str) -> bool:
+        """Any entry may evict or expire a line before its version checks, including the entry of the batch itself."""
+        line = self._store.row(name)
+        return line is None or (
+            not line.tags and line.expires_at is None and self._store.policy.protects[line.category]
+        )
 
     def _written_names(self) -> set[str] | None:
         """Returns the keys that the unapplied entries of all protocols write, or None if they are unknown."""

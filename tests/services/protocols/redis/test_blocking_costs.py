@@ -132,6 +132,22 @@ async def test_outdated_rows_change_no_order_and_need_no_patience(redis, client,
         assert await each.heard() == [key, b"a"]
 
 
+async def test_the_row_of_a_silent_node_delays_only_one_job(redis, client, monkeypatch):
+    """The node keeps its row, because it does not learn that the key has an element."""
+    await (await redis.connect("node2"))("BLPOP", "jobs", 0.001)
+    await flush(redis)
+    monkeypatch.setattr(local_redis(redis.cluster.hosts["node2"]).waiters, "_examine", lambda names: None)
+    monkeypatch.setattr(waiters, "SILENT_SECONDS", 60)
+
+    for patience_s in (0.01, 60):
+        monkeypatch.setattr(waiters, "PATIENCE_SECONDS", patience_s)
+        redis.cluster.log.advance(1)
+        worker = await block(redis, "node3", "BLPOP", "jobs", 0)
+        await client("RPUSH", "jobs", "a")
+
+        assert await worker.heard() == [b"jobs", b"a"]
+
+
 async def test_unused_rows_are_limited_by_size_and_age(redis, client, monkeypatch):
     monkeypatch.setattr(waiters, "UNUSED_BYTES_MAX", 2 * (NAME_OVERHEAD_BYTES + 10))
     await block(redis, "node1", "BLPOP", "d", 0)
@@ -205,11 +221,12 @@ async def test_an_earlier_key_goes_first_if_the_batch_that_emptied_it_fails(
     [
         ("volatile-first", [SetSubscriptions("node3", ()), Invalidate("tag"), Delete("unrelated")], ["b"]),
         ("volatile-first", [SetEviction("allkeys-lru")], ["a", "b"]),
-        ("allkeys-lru", [], ["b"]),
+        # The entry of the command itself may evict the stream before it checks the versions.
+        ("allkeys-lru", [], ["a", "b"]),
         ("allkeys-lru", [Delete("unrelated")], ["a", "b"]),
     ],
 )
-async def test_a_skipped_stream_is_checked_if_an_unapplied_entry_could_evict_it(
+async def test_a_skipped_stream_is_checked_if_an_entry_could_evict_it(
     redis, client, entries, append_before_next_batch, policy, before, checked
 ):
     redis.cluster.log.apply(SetEviction(policy))
