@@ -13,7 +13,6 @@ The events are:
 import asyncio
 import re
 from collections.abc import AsyncGenerator
-from contextlib import suppress
 
 import msgspec
 from msgspec import Struct
@@ -98,13 +97,16 @@ async def _next_events(call: Call, watcher: Watcher) -> list[Event]:
 
 async def _wait_released(call: Call, position: Position) -> None:
     """Waits until no node serves a value from before `position`. A client may react with a read at any node."""
-    node = replica_of(call.context)
-    needed = min(position[0], node.applied_index())
-    if needed > node.released_index() and node.closed is None:
-        # After this time, a node that lacks the entry has no lease.
-        with suppress(TimeoutError):
+    node, changes = replica_of(call.context), local_cache(call.context).changes
+    applied = node.applied_index()
+    needed = min(position[0], applied)
+    if needed > max(node.released_index(), changes.outlasted_index) and node.closed is None:
+        try:
             async with asyncio.timeout(node.removal_unknown_ms() / 1000):
                 await node.wait_released(needed)
+        except TimeoutError:
+            # After this time, a node that lacks one of the applied entries has no lease.
+            changes.outlasted_index = max(changes.outlasted_index, applied)
 
 
 async def _is_current(call: Call) -> bool:

@@ -68,7 +68,7 @@ class Unread(Generic[Item]):
     buffer, and many stalled watches can drop millions of changes at once.
     """
 
-    __slots__ = ("_bytes", "_watches", "item")
+    __slots__ = ("__weakref__", "_bytes", "_watches", "item")
 
     def __init__(self, watches: Watches, item: Item, size: int) -> None:
         self.item = item

@@ -19,6 +19,7 @@ from itertools import chain
 from operator import attrgetter
 from sys import getsizeof
 from typing import Literal
+from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
@@ -47,7 +48,7 @@ DELIVERED_PER_SLICE_MAX = 2_000
 #: A batch of events ends when its keys have this total length, so that it fits into the buffer of a stream.
 TAKEN_CHARACTERS_MAX = 64 << 10
 #: Memory of an unread change without its key, rounded up.
-CHANGE_BYTES = 400
+CHANGE_BYTES = 550
 #: The sorted copy of the history is dropped after this many further changes.
 UNSORTED_MAX = 1_000
 
@@ -208,6 +209,10 @@ class Changes:
         self._by_prefix = _Prefixes()
         #: Lets one watch resume per iteration of the event loop, because it may have missed the whole history.
         self.resuming = LoopBudget(1)
+        #: Watchers that resume share their unread changes, so that each counts only once against the limit.
+        self._unread_at: WeakValueDictionary[Position, Unread[Change]] = WeakValueDictionary()
+        #: No node can still serve a value from before this log index, even if its release is unknown here.
+        self.outlasted_index = 0
         #: Watched changes that wait for `_deliver`, oldest first, and the total length of their keys.
         self._undelivered: deque[Change] = deque()
         self._undelivered_characters = 0
@@ -257,7 +262,11 @@ class Changes:
         return self._sorted_history.missed_by(watcher)
 
     def _unread(self, change: Change) -> Unread[Change]:
-        return Unread(self.watches, change, CHANGE_BYTES + getsizeof(change.transition.key))
+        unread = self._unread_at.get(change.position)
+        if unread is None:
+            size = CHANGE_BYTES + getsizeof(change.transition.key)
+            unread = self._unread_at[change.position] = Unread(self.watches, change, size)
+        return unread
 
     def begin(self, watcher: Watcher) -> None:
         """Starts the watcher at the current position. Call this only after a ReadIndex round has shown that this

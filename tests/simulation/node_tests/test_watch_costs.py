@@ -15,6 +15,7 @@ import mufakat
 from mufakat_server.services.base.api.operation import Event
 from mufakat_server.services.protocols.http.stream import outbox
 from mufakat_server.services.simulation.world import World, mufakat_world
+from tests.simulation.fixtures.http_requests import ask
 
 pytestmark = pytest.mark.long
 
@@ -146,3 +147,42 @@ def test_event_waits_until_no_other_node_serves_the_old_value():
 
     with mufakat_world(seed=1, groups=("cache",)) as world:
         assert not world.run(story())
+
+
+def test_watches_that_resume_share_the_memory_of_their_missed_changes():
+    async def story():
+        async with mufakat.connect(world.url("n1")) as client:
+            since = str(await client.cache().put("before", 1))
+            await client.cache().put_many({f"k{number}": 1 for number in range(100)})
+            async with watching(world, "cache", [{"prefix": "k", "since": since}] * 20, 1):
+                return world.nodes["n1"].context.metrics.registry.get_sample_value("cache_watch_gaps_total")
+
+    with mufakat_world(seed=1, nodes=1, groups=("cache",), settings={"MUFAKAT_WATCH_BYTES_MAX": "100000"}) as world:
+        assert world.run(story()) == 0
+
+
+def test_a_node_that_is_cut_off_waits_only_once_for_the_release_of_many_changes():
+    async def story():
+        leader = world.leader("cache").name
+        watched, holder = (name for name in world.nodes if name != leader)
+        async with mufakat.connect(world.url(watched)) as client, mufakat.connect(world.url(leader)) as writer:
+            await ask(f"{world.url(holder)}/cache/put", {"key": "k0", "val": 0})
+            watch = client.cache(prefix="k").watch()
+            await anext(watch)
+            world.nodes[holder].freeze()
+            values = {f"k{number}": 1 for number in range(1_000)}
+            writing = asyncio.create_task(writer.cache().put_many(values))
+            await asyncio.sleep(0.02)
+            world.isolate(watched)
+            world.nodes[holder].thaw()
+            began_s = asyncio.get_running_loop().time()
+            causes = {(await anext(watch)).cause for _ in values}
+            await writing
+            await watch.aclose()
+            return causes, asyncio.get_running_loop().time() - began_s
+
+    with mufakat_world(seed=1, groups=("cache",)) as world:
+        causes, seconds = world.run(story())
+
+    assert causes == {"write"}
+    assert seconds < 5
