@@ -67,7 +67,7 @@ class HttpConnection(RequestHandler):
 
     Args:
         count_refused: called with the reason of each rejection.
-        on_active: called while `is_quiet` is set, when input arrives or the client stops reading.
+        on_active: called while `is_quiet` is set, when input arrives, a request starts or the client stops reading.
         find: None turns the fast path off.
     """
 
@@ -288,6 +288,8 @@ class HttpConnection(RequestHandler):
 
     def _pass_to_application(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
         """Checks a request and passes it to the application. Requests on the fast path do not come here."""
+        if self.is_quiet:
+            self._on_active(self)
         self.usage.requests += 1
         headers = self.last_headers = request.headers
         if self._close:

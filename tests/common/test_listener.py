@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
@@ -336,7 +337,12 @@ async def test_a_quiet_connection_is_checked_again_when_it_becomes_slow(monkeypa
     monkeypatch.setattr("mufakat_server.common.net.connection_usage.RATE_SECONDS", 0.01)
     monkeypatch.setattr("mufakat_server.common.net.listener.QUIET_PER_CHECK", visited)
     refused: list[str] = []
-    async with serving(Served().app, refused=refused, body_timeout_s=0.15) as client, raw(client) as sender:
+
+    def find(message, length):
+        """The fast path waits for the body of a POST, until a check hands the request to aiohttp."""
+        return Mock() if length else None
+
+    async with serving(Served().app, find, refused=refused, body_timeout_s=0.15) as client, raw(client) as sender:
         sender.writer.transport.pause_reading()
         await eventually(lambda: any(each.is_quiet for each in client.server.runner.open_connections()))
         if sent:
