@@ -179,8 +179,9 @@ async def publish(clients, size):
 
 
 async def run_a_script(clients, size):
+    """Both sizes are long commands, which run a second time with pauses."""
     script = "for i = 1, tonumber(ARGV[1]) do redis.call('hset', KEYS[1], 100000 + i, ARGV[2]) end"
-    await clients.command("EVAL", script, 1, "hash", size, clients.new_name())
+    await clients.command("EVAL", script, 1, "hash", 2 * size, clients.new_name())
 
 
 async def add_stream(clients, number):
@@ -240,7 +241,14 @@ DIMENSIONS = (
         linear=("calls", "log_bytes", "messages"),
         reason="Each command has an effect, and a large commit takes several entries.",
     ),
-    Dimension("streams", "cache", add_stream, write_through_both_ports),
+    Dimension(
+        "streams",
+        "cache",
+        add_stream,
+        write_through_both_ports,
+        linear_when_idle=("calls", "messages"),
+        reason="A node pings each stream every 20 s, to find a dead client and return its messages.",
+    ),
     Dimension("HTTP connections", "cache", add_http_connection, write_through_both_ports),
     Dimension("Redis connections", "cache", add_redis_connection, write_through_both_ports),
 )
