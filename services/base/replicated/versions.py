@@ -137,7 +137,7 @@ COLUMNS_SINCE = 14
 # Version 16. All groups: `SetRoom`.
 
 # Version 17. Lock: `RenewMany`.
-#: Queue: at `queues_max`, an idle queue makes room for a new one. Before, the new queue is rejected.
+#: Queue: at `queues_max`, an idle queue makes room for a new one, and `Configure` restarts a queue's idle time.
 MAKING_ROOM_SINCE = 17
 
 

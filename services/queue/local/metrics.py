@@ -18,6 +18,7 @@ from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 from ..replica import QueueReplica, store_of
 from ..replicated import queries
 from ..replicated.capacity import largest_queue, total_usage
+from ..replicated.limits import ROOM_IDLE_MS
 from ..replicated.machine import QueueMachine
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
@@ -87,7 +88,9 @@ class QueueMetrics:
             yield metrics.mufakat_queue_delivered_total, (queue,), count
         # These counters rise while a restarted node replays its log, which would look like new events.
         replayed = metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_queue_taken_total
-        for sample in measure(metrics, store_of(node), self._wait_lists, named, node.cluster_time_ms()):
+        store = store_of(node)
+        is_full = len(store.queues) >= node.machine.limits.in_force["queues_max"]
+        for sample in measure(metrics, store, self._wait_lists, named, node.cluster_time_ms(), is_full=is_full):
             if sample[0] not in replayed or node.is_current:
                 yield sample
         if self._is_scanned and not named:
@@ -101,10 +104,24 @@ def unlabelled(store: QueueStore) -> list[Queue]:
     return [queue for queue in queues[:QUEUE_LABELS_MAX] if queue.name == OTHER_QUEUES] + queues[QUEUE_LABELS_MAX:]
 
 
+def _labelled(store: QueueStore, is_full: bool) -> Iterator[str]:
+    """At `queues_max`, the first queues may be replaced one after the other. Each would add new series to Prometheus,
+    so an idle queue has no label once half of its time is over."""
+    first, since_ms = islice(store.queues, QUEUE_LABELS_MAX), store.time_ms - ROOM_IDLE_MS // 2
+    return (name for name in first if not (is_full and store.idle.is_idle_since(name, since_ms)))
+
+
 def measure(
-    metrics: Metrics, store: QueueStore, wait_lists: WaitLists, named: Collection[str], now_ms: int
+    metrics: Metrics,
+    store: QueueStore,
+    wait_lists: WaitLists,
+    named: Collection[str],
+    now_ms: int,
+    *,
+    is_full: bool = False,
 ) -> Iterable[Sample]:
-    """Yields the samples of each queue, such as its depth and its waiting consumers. `now_ms` is cluster time."""
+    """Yields the samples of each queue, such as its depth and its waiting consumers. `now_ms` is cluster time.
+    `is_full` means that the number of queues has reached `queues_max`."""
     families: tuple[GaugeFamily | CounterFamily, ...] = (
         metrics.queue_depth,
         metrics.queue_in_flight,
@@ -116,7 +133,7 @@ def measure(
         metrics.mufakat_queue_consumers,
     )
     others = [*queries.totals(store), wait_lists.waiting]
-    named = [each for each in named or islice(store.queues, QUEUE_LABELS_MAX) if each != OTHER_QUEUES]
+    named = [each for each in named or _labelled(store, is_full) if each != OTHER_QUEUES]
     for name in named:
         numbers = (*queries.counts(store, name), wait_lists.waiting_for(name))
         for index, number in enumerate(numbers):

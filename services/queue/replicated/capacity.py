@@ -1,7 +1,7 @@
 """Checks the capacity limits for new messages, queues and labels.
 
-A check returns None, or an error result that says how to free space. Its only effect is that it may delete idle
-queues to make room for new ones. Dead letters have separate limits and do not count towards the limits of their
+A check returns None, or an error result that says how to free space. It changes no replicated state, but chooses the
+idle queues that new ones will replace. Dead letters have separate limits and do not count towards the limits of their
 queue. If they counted, failing consumers could fill a queue with dead letters, and it would reject new messages until
 an operator purged it.
 
@@ -22,7 +22,7 @@ from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE, H
 from .commands import ReportDisk
 from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
 from .events import DISK_TOPIC
-from .expiry import make_room
+from .expiry import choose_idle
 from .limits import (
     BYTES_DEFAULT,
     LABEL_BYTES_MAX,
@@ -199,11 +199,11 @@ class Capacity:
         """Checks that the missing queues among `names` can be created. At the limit, each replaces an idle queue."""
         store = self._store
         new = [name for name in names if name not in store.queues]
-        excess = len(store.queues) + len(new) - self._limit["queues_max"]
-        if not new or excess <= 0:
-            return None
-        # After the limit was lowered, the excess may be too large for one entry.
-        if store.version >= MAKING_ROOM_SINCE and make_room(store, min(excess, len(new)), kept=names):
+        # After the limit was lowered, the whole excess could be too large for one entry.
+        needed = min(len(store.queues) + len(new) - self._limit["queues_max"], len(new))
+        may_replace = needed > 0 and store.version >= MAKING_ROOM_SINCE
+        store.idle.chosen = choose_idle(store, needed, kept=names) if may_replace else []
+        if len(store.idle.chosen) >= needed:
             return None
         return quota(
             f"the cluster allows at most {self._limit['queues_max']} queues; delete an unused queue with "

@@ -72,16 +72,14 @@ def forget_idle(store: QueueStore, count_max: int | None) -> None:
         store.forget_at_ms = (store.time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
 
 
-def make_room(store: QueueStore, count: int, kept: Iterable[str]) -> bool:
-    """Deletes the `count` idle queues that have been empty longest, if there are that many that have been empty for
-    `ROOM_IDLE_MS`. Otherwise changes nothing and returns False. Spares `kept` and the queues of running moves."""
-    moving = [name for each in store.moves.running() for name in (each.said.queue, each.said.to)]
-    names = store.idle.oldest(count, store.time_ms - ROOM_IDLE_MS, {*kept, *moving})
-    if len(names) < count:
-        return False
-    for name in names:
-        store.forget(store.queues[name])
-    return True
+def choose_idle(store: QueueStore, count: int, kept: Iterable[str]) -> list[str]:
+    """Returns up to `count` idle queues that have been empty longest, and at least for `ROOM_IDLE_MS`. Spares `kept`
+    and the queues that a running move needs."""
+    spared = {name for each in store.moves.running() for name in (each.said.queue, each.said.to)}
+    if "" in spared:
+        # A move without a target returns its messages to the queues in which they have failed.
+        spared.update([source for source, name in store.by_source if name in spared])
+    return store.idle.oldest(count, store.time_ms - ROOM_IDLE_MS, spared.union(kept))
 
 
 def update_due_times(store: QueueStore) -> None:

@@ -1,7 +1,8 @@
 """Orders the *idle* queues by the time since they became empty. At `queues_max`, the first makes room for a new one.
 
 An idle queue has nothing that its next message would miss: no message, no setting and no reserved deduplication id.
-It is not the `dead_letter_queue` of another queue either. The order is derived from the queues, so snapshots omit it.
+No schedule sends to it, and it is not the `dead_letter_queue` of another queue. The order is derived from the queues
+and the schedules, so snapshots omit it.
 """
 
 from collections.abc import Container
@@ -18,8 +19,10 @@ class IdleQueues:
         self._order: SortedSet[tuple[int, str]] = SortedSet()
         #: Name -> its time in `_order`.
         self._since_ms: dict[str, int] = {}
-        #: Name -> the number of queues that have it as their `dead_letter_queue`.
+        #: Name -> the number of schedules that send to it, and of queues that have it as their `dead_letter_queue`.
         self._sources: dict[str, int] = {}
+        #: The queues that the next new queues replace. The check before each creation chooses them anew.
+        self.chosen: list[str] = []
 
     def update(self, queue: Queue) -> None:
         """Call this whenever the queue may have become idle, or may have stopped being idle."""
@@ -36,10 +39,13 @@ class IdleQueues:
         if (since_ms := self._since_ms.pop(name, None)) is not None:
             self._order.remove((since_ms, name))
 
-    def count_source(self, dead_letter_queue: str, change: int) -> None:
-        """Records that one more or one fewer queue has this `dead_letter_queue`. Call `update` for it afterwards."""
-        if count := self._sources.pop(dead_letter_queue, 0) + change:
-            self._sources[dead_letter_queue] = count
+    def count_source(self, name: str, change: int) -> None:
+        """Records that the queue has one source more or fewer. Call `update` for it afterwards."""
+        if count := self._sources.pop(name, 0) + change:
+            self._sources[name] = count
+
+    def is_idle_since(self, name: str, time_ms: int) -> bool:
+        return name in self._since_ms and self._since_ms[name] <= time_ms
 
     def oldest(self, count: int, until_ms: int, kept: Container[str]) -> list[str]:
         """Returns up to `count` names that are not in `kept`, of queues that became empty by `until_ms`."""

@@ -38,7 +38,9 @@ LIMITS = (
     Limit(
         "queues_max", 10_000, 1, 100_000,
         "Number of queues. An empty, unconfigured queue is deleted after a day without use, unless it is a "
-        "`dead_letter_queue`. At this limit, ten minutes without use are enough if a new queue needs its place.",
+        "`dead_letter_queue`. At this limit, a new queue replaces the one that has been empty longest, if that is "
+        "ten minutes or more. A setting, a label, a schedule or an open deduplication id prevents that, but a "
+        "waiting consumer does not.",
     ),
     Limit(
         "disk_bytes_max", 2 << 30, 1 << 20, 1 << 40,

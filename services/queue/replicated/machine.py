@@ -21,7 +21,12 @@ from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.room import Footprint
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, DISK_LIMIT_SINCE, PAYLOAD_FILES_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    BOUNDED_SINCE,
+    DISK_LIMIT_SINCE,
+    MAKING_ROOM_SINCE,
+    PAYLOAD_FILES_SINCE,
+)
 
 from ..moves.apply import cancel_move, move, move_on
 from ..moves.commands import CancelMove, Move, MoveOn
@@ -247,6 +252,8 @@ class QueueMachine:
 
     def take_over(self, store: QueueStore) -> None:
         """Adopts a store from a snapshot or from another state machine."""
+        for each in store.schedules.named("", ""):
+            store.count_source(each.said.queue, 1)
         store.changed_queues = dict.fromkeys(store.queues.values())
         expiry.update_due_times(store)
         self._use(store)
@@ -451,6 +458,9 @@ class QueueMachine:
         queue = self.store.queue(command.queue)
         if command.dead_letter_queue:
             self.store.queue(command.dead_letter_queue)
+        if context.version >= MAKING_ROOM_SINCE:
+            # A client that declares its queue is about to use it, even if it changes no setting.
+            queue.empty_since_ms = context.time_ms
         was_paused = queue.settings.paused
         changes = {
             field: value

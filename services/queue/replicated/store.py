@@ -463,6 +463,8 @@ class QueueStore:
     def queue(self, name: str) -> Queue:
         queue = self.queues.get(name)
         if queue is None:
+            if self.idle.chosen:
+                self.forget(self.queues[self.idle.chosen.pop()])
             queue = self.queues[name] = Queue(name)
             queue.empty_since_ms = self.time_ms
             self.idle.update(queue)
@@ -470,22 +472,23 @@ class QueueStore:
 
     def set(self, queue: Queue, settings: QueueSettings) -> None:
         self.label_bytes += labels_bytes(settings.labels) - labels_bytes(queue.settings.labels)
-        self._count_source(queue.settings.dead_letter_queue, -1)
-        self._count_source(settings.dead_letter_queue, 1)
+        self.count_source(queue.settings.dead_letter_queue, -1)
+        self.count_source(settings.dead_letter_queue, 1)
         queue.settings = settings
         self.changed_queues[queue] = None
 
-    def _count_source(self, dead_letter_queue: str, change: int) -> None:
-        if dead_letter_queue:
-            self.idle.count_source(dead_letter_queue, change)
-            if dead_letter_queue in self.queues:
-                self.idle.update(self.queues[dead_letter_queue])
+    def count_source(self, name: str, change: int) -> None:
+        """Records that one more or one fewer schedule or queue sends to the queue `name`. "" means no queue."""
+        if name:
+            self.idle.count_source(name, change)
+            if name in self.queues:
+                self.idle.update(self.queues[name])
 
     def forget(self, queue: Queue) -> None:
         assert not queue.bytes, queue.name
         del self.queues[queue.name]
         self.idle.discard(queue.name)
-        self._count_source(queue.settings.dead_letter_queue, -1)
+        self.count_source(queue.settings.dead_letter_queue, -1)
         self.label_bytes -= labels_bytes(queue.settings.labels)
         self.forget_recent_ids(queue)
         self.changed_queues.pop(queue, None)

@@ -38,6 +38,8 @@ def schedule(store: QueueStore, command: Schedule) -> ScheduleResult:
     if error is not None:
         return {**error}
     schedules.put(replace(after, revision=schedules.new_revision()))
+    store.count_source("" if before is None else before.said.queue, -1)
+    store.count_source(command.queue, 1)
     return {"ok": True, "next_ms": after.next_ms}
 
 
@@ -59,6 +61,8 @@ def _check_limits(store: QueueStore, before: Scheduled | None, after: Scheduled)
 
 
 def unschedule(store: QueueStore, command: Unschedule) -> UnscheduleResult:
+    if (before := store.schedules.get(command.name)) is not None:
+        store.count_source(before.said.queue, -1)
     return {"ok": True, "deleted": store.schedules.remove(command.name)}
 
 

@@ -18,6 +18,7 @@ from mufakat_server.services.queue.replicated.commands import (
 from mufakat_server.services.queue.replicated.limits import ROOM_IDLE_MS
 from mufakat_server.services.queue.replicated.messages import State
 from mufakat_server.services.queue.replicated.state import PLAIN
+from mufakat_server.services.queue.schedules.commands import Schedule, Unschedule
 from mufakat_server.services.queue.sweeps.commands import StartSweep
 from tests.services.queue.driver import Driver
 from tests.tiers import seeds
@@ -72,6 +73,33 @@ def test_a_command_gets_room_for_all_its_queues_or_deletes_none():
     assert log.machine.store.queues["a"].counters.enqueued == 2
 
 
+def test_a_command_that_another_limit_rejects_deletes_no_queue():
+    log = used_once(2, "a", "b")
+    log.machine.limits.set([("disk_bytes_max", 1 << 20)])
+
+    assert log(Enqueue("new", bytes(2 << 20)), ROOM_IDLE_MS)["reason"] == "quota"
+    limited(log, 3)(Enqueue("new", b"1"))
+
+    assert names_in(log) == ["a", "b", "new"]
+
+
+def test_a_queue_that_was_just_declared_stays():
+    log = used_once(1, "a")
+    log(Configure("a"), ROOM_IDLE_MS)
+
+    assert log(Enqueue("new", b"1"), ROOM_IDLE_MS - 1)["reason"] == "quota"
+
+
+def test_the_queue_to_which_a_move_returns_messages_stays():
+    log = limited(Driver(), 2)
+    for command in (Configure("a", dead_letter_queue="dead"), Enqueue("a", b"1"), Dequeue("a"), Reject(1)):
+        log(command)
+    log(Configure("a", dead_letter_queue=""))
+    assert log(Move("dead", "", 0, 0))["count"] == 1
+
+    assert log(Enqueue("new", b"1"), ROOM_IDLE_MS)["reason"] == "quota"
+
+
 def test_the_target_of_a_running_move_stays():
     log = used_once(2, "target")
     log(Enqueue("source", b"1"))
@@ -90,6 +118,7 @@ def test_above_a_lowered_limit_a_new_queue_replaces_one_queue():
 def idle_by_scan(store):
     """Returns the idle queues, longest empty first, without the index."""
     named = {each.settings.dead_letter_queue for each in store.queues.values()}
+    named |= {each.said.queue for each in store.schedules.named("", "")}
     idle = [
         each
         for each in store.queues.values()
@@ -114,6 +143,8 @@ def random_command(random, store):
             Configure(name, paused=random.random() < 0.2, dead_letter_queue=random.choice(["", "", other])),
             *[Purge(name, tuple(State))] * 2,
             StartSweep(Delete.OP, (name, True, 0, 0)),
+            Schedule(random.choice("xy"), name, b"1", 0, 0, 0, "", "UTC", 1_000, "last", 1, 2),
+            Unschedule(random.choice("xy")),
             Move(name, other, 0, 0),
             MoveOn(tuple((each.id, each.moved, 1) for each in store.moves.running())),
         ]
@@ -130,13 +161,14 @@ def test_only_idle_queues_make_room_and_a_restored_replica_agrees(seed):
         before = dict(store.queues)
         old = [name for name in idle_by_scan(store) if before[name].empty_since_ms <= log.time_ms - ROOM_IDLE_MS]
 
-        assert log(command) == twin(command)
+        assert (result := log(command)) == twin(command)
 
         assert log.state() == twin.state()
-        assert store.idle.oldest(5, log.time_ms, ()) == idle_by_scan(store)
+        for each in (store, twin.machine.store):
+            assert each.idle.oldest(5, log.time_ms, ()) == idle_by_scan(store)
         assert len(store.queues) <= 5
         if not isinstance(command, StartSweep):
             gone = {name for name, queue in before.items() if store.queues.get(name) is not queue}
-            assert gone <= set(old)
+            assert gone <= set(old if result.get("ok") else ())
             replaced += len(gone)
     assert replaced > 0

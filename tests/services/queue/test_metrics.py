@@ -11,7 +11,17 @@ from mufakat_server.services.queue.local.metrics import (
     measure,
 )
 from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.replicated.commands import Ack, Configure, Delete, Dequeue, Enqueue, Extend, Nack
+from mufakat_server.services.queue.replicated.commands import (
+    Ack,
+    Configure,
+    Delete,
+    Dequeue,
+    Enqueue,
+    Extend,
+    Nack,
+    Pop,
+)
+from mufakat_server.services.queue.replicated.limits import ROOM_IDLE_MS
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import LoneNode
 
@@ -23,11 +33,13 @@ def crowded(queue):
     return queue
 
 
-def measured(queue: Driver, *named: str) -> dict[str, dict[str, float]]:
+def measured(queue: Driver, *named: str, **options: bool) -> dict[str, dict[str, float]]:
     """Returns the metric values by metric name and queue name."""
     found: dict[str, dict[str, float]] = {}
     wait_lists = WaitLists(LoneNode())
-    for family, (name,), value in measure(Metrics(), queue.machine.store, wait_lists, named, queue.time_ms):
+    for family, (name,), value in measure(
+        Metrics(), queue.machine.store, wait_lists, named, queue.time_ms, **options
+    ):
         found.setdefault(family.name, {})[name] = value
     return found
 
@@ -51,6 +63,15 @@ def test_queue_keeps_its_label_while_it_exists(crowded):
 
     assert (len(before), before[OTHER_QUEUES]) == (QUEUE_LABELS_MAX + 1, 7)
     assert before.keys() ^ after.keys() == {"queue 3", f"queue {QUEUE_LABELS_MAX}"}
+
+
+def test_a_queue_that_is_about_to_make_room_has_no_label(crowded):
+    crowded(Pop("queue 3"))
+    crowded(Pop("queue 4"), ROOM_IDLE_MS // 2)
+
+    labels, labels_at_the_limit = (measured(crowded, is_full=each)["queue_depth"].keys() for each in (False, True))
+
+    assert labels ^ labels_at_the_limit == {"queue 3"}
 
 
 def test_oldest_age_counts_from_the_enqueue_time(queue):
