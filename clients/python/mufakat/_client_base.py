@@ -26,7 +26,7 @@ from ._connection.nodes import Nodes
 from ._handler import Handler
 from ._hold_checks import HoldChecker
 from ._isolation import Isolation
-from ._locking.renewing import Renewer
+from ._lock_renewals import Renewer
 from ._owners import Owners
 from ._system_threads import original
 from ._tasks import Background

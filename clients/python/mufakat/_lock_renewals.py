@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from .._clock import now_s
-from .._connection.calls import Calls
-from .._tasks import Background
-from ..errors import MufakatError, Overloaded, Unavailable
+from ._clock import now_s
+from ._connection.calls import Calls
+from ._tasks import Background
+from .errors import MufakatError, Overloaded, Unavailable
 
 #: How long a renewal waits for one node, as a fraction of the TTL. If that node hangs, time remains to try others.
 ASKED_SHARE = 0.15
