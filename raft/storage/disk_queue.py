@@ -6,7 +6,8 @@
   log thread completes its earlier writes and then records that the log now starts at the snapshot.
 - A third thread reads payloads, so that a client waits neither for the log nor for a snapshot.
 - A failed write or sync is fatal: `on_fatal` is called once, and no thread writes anything afterwards.
-- A full disk is not fatal: no part of the batch was written, and the batch is retried until there is space.
+- A full disk is not fatal: no part of the batch was written, and the batch is retried until there is space. A leader's
+  snapshot does not wait for that space, because it replaces the entries of all earlier writes.
 """
 
 import asyncio
@@ -38,7 +39,7 @@ BATCH_BYTES_MAX = 16 * 1024 * 1024
 SEAL_AFTER_SECONDS = 0.2
 #: Interval between retries of a write while the disk is full.
 FULL_RETRY_SECONDS = 0.25
-#: If the disk stays full for this long, the log gets the space of the older snapshot. Deletes can then continue.
+#: If the disk stays full for this long, the log gets the space of the second snapshot. Deletes can then continue.
 FULL_PATIENCE_SECONDS = 1.0
 #: Number of batches whose durations are kept for `raft.health`.
 LATEST_BATCHES = 5
@@ -119,8 +120,12 @@ class DiskQueue:
         #: The durations of the latest batches. `raft.health` removes them.
         self.latest_seconds: deque[float] = deque(maxlen=LATEST_BATCHES)
         self._futures: set[asyncio.Future[Any]] = set()
-        #: A task or None that was taken from the log queue while collecting a batch. It is next. Log thread only.
+        #: Tasks or None that were taken from the log queue while collecting a batch. They are next. Log thread only.
         self._put_back: list[_Task | None] = []
+        #: The last local snapshot that was saved. Its marker may still wait behind log writes.
+        self._saved: SnapshotMeta | None = None
+        #: The writes with a leader's snapshot that are not durable yet. Only the log thread removes them.
+        self._resets: deque[_Write] = deque()
         #: True if the log was written to since it was last sealed. Log thread only.
         self._unsealed = False
         self._failure_reported = False
@@ -151,7 +156,10 @@ class DiskQueue:
             self._loop.call_soon(on_durable)
             return
         self.waiting += 1
-        self._log_queue.put(_Write(persist, on_durable))
+        write = _Write(persist, on_durable)
+        if persist.snapshot is not None:
+            self._resets.append(write)
+        self._log_queue.put(write)
 
     async def save_snapshot(
         self,
@@ -172,6 +180,7 @@ class DiskQueue:
             OSError: the fatal error that was passed to `on_fatal`.
         """
         await self.run_aside(lambda: self._storage.save_snapshot(meta, self._until_closing(chunks), manifest))
+        self._saved = meta
         limit = meta.index if compact_index is None else compact_index
         await self._enqueue(self._log_queue, lambda: self._mark(meta, limit))
 
@@ -240,7 +249,7 @@ class DiskQueue:
 
     def _next_item(self) -> _Write | _Task | None:
         if self._put_back:
-            return self._put_back.pop()
+            return self._put_back.pop(0)
         if self._unsealed:
             try:
                 return self._log_queue.get(timeout=self._seal_after_seconds)
@@ -279,16 +288,34 @@ class DiskQueue:
                 if not full:
                     full = True
                     self._call_loop(self._on_full, True)
+                if self._resets:
+                    persists = self._extend_to(self._resets[-1], batch)
                 if self.threads.monotonic() - began >= FULL_PATIENCE_SECONDS:
-                    self._storage.remove_older_snapshot()
+                    self._storage.remove_spare_snapshots(self._saved)
                 if self._closing.wait(self._full_retry_seconds):
                     raise DiskClosed("the disk was still full when the queue was closed") from None
+        while self._resets and any(write is self._resets[0] for write in batch):
+            self._resets.popleft()
         seconds = self.threads.monotonic() - began
         self._busy_since = 0.0
         self._unsealed = self._unsealed or written > 0
         if full:
             self._call_loop(self._on_full, False)
         self._call_loop(self._on_written, batch, written, seconds)
+
+    def _extend_to(self, reset: _Write, batch: list[_Write]) -> list[Persist]:
+        """Extends the batch up to a leader's snapshot, and returns its records without those that the snapshot
+        replaces. Recovery would discard them too, and no callback runs before the snapshot is durable."""
+        position = next((index for index, write in enumerate(batch) if write is reset), None)
+        while position is None:
+            item = self._log_queue.get()
+            if isinstance(item, _Write):
+                position = len(batch) if item is reset else None
+                batch.append(item)
+            else:
+                self._put_back.append(item)
+        replaced = [Persist(write.persist.hard_state, ()) for write in batch[:position]]
+        return replaced + [write.persist for write in batch[position:]]
 
     def _run_task(self, task: _Task) -> None:
         self._check_not_failed()

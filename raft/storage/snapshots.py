@@ -280,7 +280,7 @@ class Snapshots:
         return info.meta
 
     def discard(self, meta: SnapshotMeta) -> None:
-        """Deletes a received snapshot that the log does not refer to."""
+        """Deletes a snapshot that the log does not refer to."""
         self._remove((meta.index, meta.term))
 
     def close(self) -> None:

@@ -13,6 +13,7 @@ from mufakat_server.common.randomness import SYSTEM_RANDOM
 from ..core.ready import Persist
 from ..core.types import SnapshotMeta
 from ..payload_refs import Manifest
+from .errors import DiskFull
 from .files import REAL_FILES, Files, Lock
 from .payloads import Payloads
 from .reading import LOCK_NAME, Recovered, recovered_from
@@ -122,12 +123,18 @@ class Storage:
         newest = self._wal.snapshot
         if newest is not None and meta.index <= newest.index:
             return
+        if (meta.index, meta.term) not in self._snapshots.metas():
+            raise DiskFull("the log needed the space of the snapshot")
         self._wal.mark_snapshot(meta)
         self._snapshots.prune(meta)
 
-    def remove_older_snapshot(self) -> None:
-        """Frees the space of the snapshot that is only a fallback."""
-        self._snapshots.remove_before(self._wal.snapshot)
+    def remove_spare_snapshots(self, saved: SnapshotMeta | None) -> None:
+        """Frees the space of the snapshot that is only a fallback, and of `saved` if it has no marker yet. That marker
+        must follow the log's pending writes, so both would otherwise wait for each other."""
+        newest = self._wal.snapshot
+        self._snapshots.remove_before(newest)
+        if saved is not None and (newest is None or saved.index > newest.index):
+            self._snapshots.discard(saved)
 
     def close(self, *, seal: bool = True) -> None:
         """Closes all files and releases the lock. After a disk error, pass `seal=False`: nothing is then written."""

@@ -14,7 +14,7 @@ from mufakat_server.raft.core.types import HardState, SnapshotMeta
 from mufakat_server.raft.storage import DiskFull, Storage
 from mufakat_server.raft.storage.disk_queue import DiskClosed, DiskQueue
 from tests.helpers import WITHIN_SECONDS, eventually
-from tests.raft.storage.builders import indexes, meta, recover, reopen, write_of
+from tests.raft.storage.builders import indexes, meta, recover, reopen, take_snapshot, write_of
 from tests.raft.storage.workloads import snapshot_file
 
 EMPTY = Persist(None, ())
@@ -291,3 +291,58 @@ async def test_local_and_received_snapshots_work_concurrently_with_writes(tmp_pa
     assert indexes(recovered) == list(range(501, 521))
     assert driver.done == list(range(1, 303))
     assert driver.fatal == []
+
+
+def reject_entries_while(is_full, storage: Storage, monkeypatch) -> None:
+    """Leaves space only for small records."""
+    write = storage.write
+
+    def write_if_it_fits(batch: Sequence[Persist]) -> int:
+        if is_full() and any(persist.entries for persist in batch):
+            raise DiskFull("no room")
+        return write(batch)
+
+    monkeypatch.setattr(storage, "write", write_if_it_fits)
+
+
+@pytest.mark.parametrize("has_marker", [False, True], ids=["only writes", "behind a marker"])
+async def test_leaders_snapshot_replaces_the_entries_that_wait_for_space(tmp_path: Path, monkeypatch, has_marker):
+    monkeypatch.setattr("mufakat_server.raft.storage.disk_queue.FULL_PATIENCE_SECONDS", WITHIN_SECONDS)
+    storage, _ = reopen(tmp_path)
+    reject_entries_while(lambda: True, storage, monkeypatch)
+    driver = Driver(storage)
+    driver.submit(1)
+    await eventually(lambda: driver.full == [True])
+    saving = [asyncio.ensure_future(driver.queue.save_snapshot(meta(1), [b"own"]))] if has_marker else []
+    await eventually(lambda: any(tmp_path.glob("*.snapshot")) == has_marker)
+    content, snapshot_id = snapshot_file(meta(500, 9))
+    await driver.queue.run_aside(lambda: storage.receive_snapshot(snapshot_id, 0, content, crc32(content)))
+    received = await driver.queue.run_aside(lambda: storage.finish_snapshot(snapshot_id))
+
+    driver.submit(2, write_of(2, 2, term=9, hard_state=HardState(9, "node2")))
+    driver.submit(3, Persist(None, (), received))
+    await driver.until_done(3)
+    await asyncio.gather(*saving)
+    await driver.queue.close()
+
+    recovered = recover(tmp_path)
+    assert (recovered.hard_state, recovered.snapshot, indexes(recovered)) == (HardState(9, "node2"), meta(500, 9), [])
+    assert (driver.done, driver.full, driver.fatal) == ([1, 2, 3], [True, False], [])
+
+
+async def test_snapshot_gives_its_space_to_the_write_that_its_marker_waits_for(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("mufakat_server.raft.storage.disk_queue.FULL_PATIENCE_SECONDS", 0)
+    storage, _ = reopen(tmp_path)
+    storage.write([write_of(1, 2)])
+    take_snapshot(storage, meta(1), b"one")
+    storage.save_snapshot(meta(2), [b"two"])
+    reject_entries_while(lambda: len([*tmp_path.glob("*.snapshot")]) > 1, storage, monkeypatch)
+    driver = Driver(storage)
+
+    driver.submit(3)
+    with pytest.raises(DiskFull):
+        await driver.queue.save_snapshot(meta(2), [b"two"])
+    await driver.queue.close()
+
+    recovered = recover(tmp_path)
+    assert (recovered.snapshot, indexes(recovered), driver.done, driver.fatal) == (meta(1), [2, 3], [3], [])
