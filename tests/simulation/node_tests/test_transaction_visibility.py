@@ -32,6 +32,9 @@ OBSERVATIONS = {
     "message": (("SUBSCRIBE", "news"), [b"message", b"news", b"changed"]),
     "key event": (("SUBSCRIBE", "__keyevent@0__:del"), [b"message", b"__keyevent@0__:del", b"gone"]),
 }
+#: The pop changes what the other commands see. Commands in one batch could hide each other's missing wait.
+ALONE = ["BLPOP", "rejected write", "EVAL_RO", "KEYS in a script"]
+TOGETHER = [name for name in OBSERVATIONS if name not in ALONE]
 
 
 def roles(world):
@@ -40,17 +43,19 @@ def roles(world):
 
 
 @pytest.mark.parametrize("at_leader", [True, False], ids=["leader", "follower"])
-def test_no_node_serves_an_old_value_after_a_client_has_seen_the_transaction(world, at_leader):
-    """A partitioned follower serves x until its read lease ends."""
+@pytest.mark.parametrize("names", [*([name] for name in ALONE), TOGETHER], ids=[*ALONE, "others"])
+def test_no_node_serves_an_old_value_after_a_client_has_seen_the_transaction(world, names, at_leader):
+    """A partitioned follower serves x until its read lease ends. Each case needs a new cluster, because a node that
+    is cut off repeatedly is sick and gets no lease."""
     leader, holder, other = roles(world)
 
     async def observe(observer, reader, command):
         seen = await (observer.heard() if command[0] == "SUBSCRIBE" else observer(*command))
         return seen, str(await reader("GET", "x")).split()[0]
 
-    async def run(names):
+    async def run():
         writer, observations = await connect(leader), []
-        await writer.together(("FLUSHALL",), ("MSET", "x", "old", "gone", "old"))
+        await writer("MSET", "x", "old", "gone", "old")
         for name in names:
             observer, reader = await connect(leader if at_leader else other), await connect(holder)
             command = OBSERVATIONS[name][0]
@@ -63,12 +68,7 @@ def test_no_node_serves_an_old_value_after_a_client_has_seen_the_transaction(wor
         await wait_applied(leader, "y")
         return dict(zip(names, await asyncio.gather(*observations), strict=True))
 
-    # The pop changes what the other commands see. Commands in one batch could hide each other's missing wait.
-    alone = ["BLPOP", "rejected write", "EVAL_RO", "KEYS in a script"]
-    for names in (*([name] for name in alone), [name for name in OBSERVATIONS if name not in alone]):
-        assert world.run(run(names)) == {name: (OBSERVATIONS[name][1], "LOADING") for name in names}
-        world.mend()
-        world.until(holder.context.nodes["cache"].may_serve_locally, 10, "the holder has a lease again")
+    assert world.run(run()) == {name: (OBSERVATIONS[name][1], "LOADING") for name in names}
 
 
 @pytest.mark.parametrize("protocol", ["redis", "http"])
