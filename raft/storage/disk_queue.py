@@ -6,8 +6,8 @@
   log thread completes its earlier writes and then records that the log now starts at the snapshot.
 - A third thread reads payloads, so that a client waits neither for the log nor for a snapshot.
 - A failed write or sync is fatal: `on_fatal` is called once, and no thread writes anything afterwards.
-- A full disk is not fatal: no part of the batch was written, and the batch is retried until there is space. A leader's
-  snapshot does not wait for that space, because it replaces the entries of all earlier writes.
+- A full disk is not fatal: no part of the batch was written, and the batch is retried until there is space.
+  A leader's snapshot does not wait for that space, because it replaces the entries of all earlier writes.
 """
 
 import asyncio

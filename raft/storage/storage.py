@@ -129,8 +129,8 @@ class Storage:
         self._snapshots.prune(meta)
 
     def remove_spare_snapshots(self, saved: SnapshotMeta | None) -> None:
-        """Frees the space of the snapshot that is only a fallback, and of `saved` if it has no marker yet. That marker
-        must follow the log's pending writes, so both would otherwise wait for each other."""
+        """Frees the space of the snapshot that is only a fallback, and of `saved` if it has no marker yet. That
+        marker must follow the log's pending writes, so both would otherwise wait for each other."""
         newest = self._wal.snapshot
         self._snapshots.remove_before(newest)
         if saved is not None and (newest is None or saved.index > newest.index):
