@@ -161,7 +161,8 @@ async def redis_job(clients, size):
 
 
 async def redis_job_of_many_keys(clients, size):
-    await pop_from(clients, *map(named, range(size)))
+    """Uses a fifth of the size, because a command can wait for at most 1,000 keys."""
+    await pop_from(clients, *map(named, range(size // 5)))
 
 
 async def add_subscriber(clients, number, channel=None):
