@@ -76,6 +76,7 @@ def test_all_writes_are_rejected_after_a_failed_write(operation: str) -> None:
     files = PowerLossFiles()
     storage, _ = opened(files)
     storage.write([write_of(1, 1)])
+    storage.save_snapshot(meta(1), [b"one"])
     files.before = fault = Fault(0, errno.EIO, (operation,))
     with pytest.raises(OSError, match=operation):
         storage.write([write_of(2, 2)])
