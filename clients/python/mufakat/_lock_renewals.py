@@ -15,7 +15,7 @@ from .errors import MufakatError, Overloaded, Unavailable
 
 #: How long a renewal waits for one node, as a fraction of the TTL. If that node hangs, time remains to try others.
 ASKED_SHARE = 0.15
-#: A request is closed when it has this many keys. With the longest names, it is then far below a node's limits.
+#: A request with this many keys takes no more locks. Even with the longest names, it stays far below a node's limits.
 BATCH_KEYS = 250
 
 logger: logging.Logger = logging.getLogger("mufakat")

@@ -106,7 +106,7 @@ def unlabelled(store: QueueStore) -> list[Queue]:
 
 def _labelled(store: QueueStore, is_full: bool) -> Iterator[str]:
     """At `queues_max`, the first queues may be replaced one after the other. Each would add new series to Prometheus,
-    so an idle queue has no label once half of its time is over."""
+    so a queue loses its label when it has been idle for half of `ROOM_IDLE_MS`."""
     first, since_ms = islice(store.queues, QUEUE_LABELS_MAX), store.time_ms - ROOM_IDLE_MS // 2
     return (name for name in first if not (is_full and store.idle.is_idle_since(name, since_ms)))
 

@@ -28,6 +28,7 @@ from mufakat_server.services.base.replicated.replica import Replica
 from ..replica import store_of
 from ..replicated.events import ready_topic
 from ..replicated.machine import QueueMachine
+from ..replicated.queries import deliverable
 
 #: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000
@@ -104,8 +105,7 @@ class WaitList:
 
     def ready(self) -> int:
         """Returns the number of messages that a dequeue would find in this node's state."""
-        queue = store_of(self._node).queues.get(self._queue) if self._node.machine.has_state else None
-        return 0 if queue is None or queue.settings.paused else queue.ready - queue.held_up
+        return deliverable(store_of(self._node), self._queue) if self._node.machine.has_state else 0
 
     def wake(self, count: int) -> None:
         """Wakes one consumer for each of `count` ready messages."""

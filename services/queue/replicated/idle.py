@@ -1,6 +1,6 @@
 """Orders the *idle* queues by the time since they became empty. At `queues_max`, the first makes room for a new one.
 
-An idle queue has nothing that its next message would miss: no message, no setting and no reserved deduplication id.
+An idle queue has no message, no setting and no reserved deduplication id.
 No schedule sends to it, and it is not the `dead_letter_queue` of another queue. The order is derived from the queues
 and the schedules, so snapshots omit it.
 """

@@ -57,10 +57,14 @@ def rows(store: QueueStore, names: Iterable[str], now_ms: int, max_bytes: int) -
     return (_described(store, store.queues[name], now_ms, max_bytes) for name in names if name in store.queues)
 
 
-def has_ready(store: QueueStore, name: str) -> bool:
-    """Returns True if a dequeue from this queue would find a message."""
+def deliverable(store: QueueStore, name: str) -> int:
+    """Returns the number of messages that a dequeue from this queue would find."""
     queue = store.queues.get(name)
-    return queue is not None and queue.ready > queue.held_up and not queue.settings.paused
+    return 0 if queue is None or queue.settings.paused else queue.ready - queue.held_up
+
+
+def has_ready(store: QueueStore, name: str) -> bool:
+    return deliverable(store, name) > 0
 
 
 def may_have_ready(store: QueueStore, name: str, now_ms: int) -> bool:

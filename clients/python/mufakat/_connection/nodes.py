@@ -151,8 +151,9 @@ class Nodes:
         return finding.result()
 
     async def find_other(self, group: str, tried: set[str]) -> Link | None:
-        """Connects to a node of the group whose address is not in `tried`. Returns None if none can be reached.
+        """Connects to a node of the group whose address is not in `tried`.
 
+        Returns None if no such node is reachable.
         The group keeps its current node, so other requests are not affected. Adds unreachable nodes to `tried`.
         """
         while not self.is_closed and (left := [it for it in self._candidates(group) if it.address not in tried]):

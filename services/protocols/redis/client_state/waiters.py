@@ -31,7 +31,7 @@ from .subscription_table import SubscriptionTable
 PATIENCE_SECONDS = 0.1
 #: Maximum number of clients that are woken in one iteration of the event loop.
 WOKEN_PER_TURN_MAX = 100
-#: A node that has let the patience run out loses its turn for this time, or until it corrects a row.
+#: A node that did not take its turn in time is skipped for this long, or until it corrects a row of the table.
 SILENT_SECONDS = 5.0
 #: Consumer group names are truncated to this length in the table. A collision of two names only causes a short delay.
 GROUP_BYTES_MAX = 256
