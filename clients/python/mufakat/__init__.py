@@ -29,7 +29,7 @@ from .locks import Held, Leadership, Lock, LockHolder
 from .messages import Draft, Message
 from .moves import Move
 from .queue_admin import DeadLetter, DeadLetters
-from .queues import Queue
+from .queues import Queue, Queues
 from .schedules import Schedule
 from .workers import Worker
 
@@ -56,6 +56,7 @@ __all__ = [
     "OutcomeUnknown",
     "Overloaded",
     "Queue",
+    "Queues",
     "Refused",
     "Schedule",
     "Unavailable",

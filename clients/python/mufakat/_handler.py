@@ -12,6 +12,7 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any, Protocol
 
 from ._connection.calls import Calls
+from ._consuming.source import Source
 from ._threads import Threads
 from .backoff import Backoff
 
@@ -30,11 +31,11 @@ class Delivered(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """A function with the arguments of `Queue.worker` and of its queue."""
+    """A function with the arguments of `Queue.worker` and of its queues."""
 
     name: str
     function: Callable[..., Any]
-    queue: str
+    source: Source
     visibility: float | None
     type: Any
     retry: Backoff | None

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from ._client_base import TIMEOUT_SECONDS, ClientBase
+from ._consuming.source import source_of
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .caches import Cache
 from .locks import Lock
 from .messages import RETRY
-from .queues import Queue
+from .queues import Queue, Queues
 
 
 class Client(ClientBase):
@@ -83,6 +84,31 @@ class Client(ClientBase):
                 With None, the queue's settings apply.
         """
         return Queue(self, name, visibility=visibility, retry=retry)
+
+    def queues(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        prefix: str | None = None,
+        strict: bool = False,
+        visibility: float | None = 30.0,
+        retry: Backoff | None = RETRY,
+    ) -> Queues:
+        """Returns a set of queues to receive from. Queues with ready messages take turns.
+
+        Args:
+            names: the names of up to 20,000 queues.
+            prefix: instead of `names`, all queues whose names start with this text, including future ones. It skips
+                a queue that is the `dead_letter_queue` of another queue.
+            strict: an earlier queue of `names` always goes first.
+            visibility: see `queue`.
+            retry: see `queue`.
+
+        Raises:
+            TypeError: `names` is a single string, or both `names` and `prefix` are missing.
+            ValueError: `names` or `prefix` is empty, or `prefix` is combined with `names` or `strict`.
+        """
+        return Queues(self, source_of(names, prefix, strict=strict), visibility, retry)
 
     def cache(self, *, prefix: str = "") -> Cache:
         """Returns the cache. `prefix` is prepended to every key."""

@@ -13,6 +13,7 @@ that `_isolation` describes.
 
 from ._consuming.consumer import EXTENDED_MAX, EXTENDED_SHARE, FORGOTTEN_SECONDS, Consumer
 from ._consuming.message import END_SECONDS, LATER_FIELDS, REASON_MAX, RETRY, Draft, Message, Payload, reason_of
+from ._consuming.source import Source
 
 __all__ = [
     "END_SECONDS",
@@ -26,5 +27,6 @@ __all__ = [
     "Draft",
     "Message",
     "Payload",
+    "Source",
     "reason_of",
 ]

@@ -17,7 +17,7 @@ from ._handler import Handler
 from ._values import BATCH_MAX, batches
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
-from .messages import RETRY, Consumer, Draft, Message, Payload
+from .messages import RETRY, Consumer, Draft, Message, Payload, Source
 from .moves import Moving
 from .queue_admin import PAGE_MAX as PAGE_MAX
 from .queue_admin import Administering
@@ -32,7 +32,125 @@ Dedup = Literal["until_done", "window"]
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
-class Queue(Administering, Scheduling, Moving):
+class Receiving:
+    """The methods that receive messages. `Queue` and `Queues` share them."""
+
+    def __init__(self, client: ClientBase, source: Source, visibility: float | None, retry: Backoff | None) -> None:
+        self.client = client
+        self._source = source
+        self._visibility = None if visibility is None else seconds(visibility, "visibility", above=True)
+        self._retry = _retry_of(retry)
+        self._taking: Consumer | None = None
+
+    @overload
+    def consume(self, *, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]: ...
+
+    @overload
+    def consume(self, *, type: type[Payload], concurrency: int = 1) -> AsyncGenerator[Message[Payload], None]: ...
+
+    def consume(self, *, type: Any = Any, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]:
+        """Yields messages as they arrive, until the caller stops iterating::
+
+            async for message in queue.consume():
+                async with message:
+                    await deliver(message.payload)
+
+        Args:
+            type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
+            concurrency: the maximum number of messages that are received but not yet acked, nacked or rejected. To
+                process them concurrently, start a task for each message or use `worker`.
+        """
+        return self._consume(type, concurrency_of(concurrency))
+
+    async def _consume(self, type: Any, concurrency: int) -> AsyncGenerator[Message[Any], None]:
+        consumer = Consumer(self.client, self._source, self._visibility, concurrency, self._retry)
+        try:
+            while True:
+                yield await consumer.next(type)
+        finally:
+            consumer.close()
+
+    @overload
+    async def take(self, *, wait: float = 0.0) -> Message[Any] | None: ...
+
+    @overload
+    async def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
+
+    async def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
+        """Receives one message. Use this to fetch work on demand, or for work that cannot be interrupted.
+
+        The message is not requeued if a node fails or the connection breaks. The drawback: if this process dies,
+        the message is redelivered only after its visibility timeout.
+
+        Args:
+            type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
+            wait: seconds to wait for a message.
+
+        Returns:
+            The message, or None if no message arrives in time.
+        """
+        messages = await self.take_many(1, type=type, wait=wait)
+        return messages[0] if messages else None
+
+    @overload
+    async def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Any]]: ...
+
+    @overload
+    async def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
+
+    async def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
+        """Like `take`, but returns up to `count` messages as soon as at least one is available."""
+        wait = seconds(wait, "wait")
+        if self._taking is None or self._taking.calls is not self.client.calls:
+            self._taking = Consumer(self.client, self._source, self._visibility, 0, self._retry)
+        return await self._taking.take(type, count, wait)
+
+    @overload
+    def worker(self, function: Callable[Arguments, Any], /) -> Worker[Arguments]: ...
+
+    @overload
+    def worker(
+        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+    ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
+
+    def worker(
+        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+    ) -> Any:
+        """Registers a function as a worker::
+
+            @queue.worker(type=Mail, retry=Backoff(max_attempts=5))
+            async def send(mail: Mail) -> None: ...
+
+            await client.run()
+
+        The decorator also works without parentheses.
+
+        Args:
+            type: the type to convert each payload to.
+            retry: the redelivery delays and the maximum number of attempts. With None, the queue's settings apply.
+                The default is the `retry` of `Client.queue` or `Client.queues`.
+            concurrency: the maximum number of concurrent calls.
+        """
+        concurrency_of(concurrency)
+        retry = self._retry if retry is RETRY else _retry_of(retry)
+
+        def make(function: Callable[Arguments, Any]) -> Worker[Arguments]:
+            worker = Worker(self, function, type, retry, concurrency)
+            self.client.workers.append(worker._handler)
+            return worker
+
+        return make if function is None else make(function)
+
+
+class Queues(Receiving):
+    """A set of queues to receive from. Use `Client.queues` to create it.
+
+    One `concurrency` covers all queues of the set. `Message.queue` names the queue of a message, and a worker
+    function reads it as `current_message().queue`.
+    """
+
+
+class Queue(Receiving, Administering, Scheduling, Moving):
     """A message queue. Use `Client.queue` to create it.
 
     Attributes:
@@ -46,10 +164,7 @@ class Queue(Administering, Scheduling, Moving):
     ) -> None:
         self.name: str = text(name, "name")
         self.dead: DeadLetters = DeadLetters(client, name)
-        self.client = client
-        self._visibility = None if visibility is None else seconds(visibility, "visibility", above=True)
-        self._retry = _retry_of(retry)
-        self._taking: Consumer | None = None
+        super().__init__(client, Source((name,)), visibility, retry)
 
     async def send(
         self,
@@ -160,105 +275,6 @@ class Queue(Administering, Scheduling, Moving):
             states |= zip(batch, (str(each["state"]) for each in results), strict=True)
         return states
 
-    @overload
-    def consume(self, *, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]: ...
-
-    @overload
-    def consume(self, *, type: type[Payload], concurrency: int = 1) -> AsyncGenerator[Message[Payload], None]: ...
-
-    def consume(self, *, type: Any = Any, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]:
-        """Yields messages as they arrive, until the caller stops iterating::
-
-            async for message in queue.consume():
-                async with message:
-                    await deliver(message.payload)
-
-        Args:
-            type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
-            concurrency: the maximum number of messages that are received but not yet acked, nacked or rejected. To
-                process them concurrently, start a task for each message or use `worker`.
-        """
-        return self._consume(type, concurrency_of(concurrency))
-
-    async def _consume(self, type: Any, concurrency: int) -> AsyncGenerator[Message[Any], None]:
-        consumer = Consumer(self.client, self.name, self._visibility, concurrency, self._retry)
-        try:
-            while True:
-                yield await consumer.next(type)
-        finally:
-            consumer.close()
-
-    @overload
-    async def take(self, *, wait: float = 0.0) -> Message[Any] | None: ...
-
-    @overload
-    async def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
-
-    async def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
-        """Receives one message. Use this to fetch work on demand, or for work that cannot be interrupted.
-
-        The message is not requeued if a node fails or the connection breaks. The drawback: if this process dies,
-        the message is redelivered only after its visibility timeout.
-
-        Args:
-            type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
-            wait: seconds to wait for a message.
-
-        Returns:
-            The message, or None if no message arrives in time.
-        """
-        messages = await self.take_many(1, type=type, wait=wait)
-        return messages[0] if messages else None
-
-    @overload
-    async def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Any]]: ...
-
-    @overload
-    async def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
-
-    async def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
-        """Like `take`, but returns up to `count` messages as soon as at least one is available."""
-        wait = seconds(wait, "wait")
-        if self._taking is None or self._taking.calls is not self.client.calls:
-            self._taking = Consumer(self.client, self.name, self._visibility, 0, self._retry)
-        return await self._taking.take(type, count, wait)
-
-    @overload
-    def worker(self, function: Callable[Arguments, Any], /) -> Worker[Arguments]: ...
-
-    @overload
-    def worker(
-        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
-    ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
-
-    def worker(
-        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
-    ) -> Any:
-        """Registers a function as a worker of this queue::
-
-            @queue.worker(type=Mail, retry=Backoff(max_attempts=5))
-            async def send(mail: Mail) -> None: ...
-
-            await client.run()
-
-        The decorator also works without parentheses.
-
-        Args:
-            type: the type to convert each payload to.
-            retry: the redelivery delays and the maximum number of attempts. With None, the queue's settings apply.
-                The default is the `retry` of `Client.queue`.
-            concurrency: the maximum number of concurrent calls.
-        """
-        concurrency_of(concurrency)
-        retry = self._retry if retry is RETRY else _retry_of(retry)
-
-        def make(function: Callable[Arguments, Any]) -> Worker[Arguments]:
-            worker = Worker(self, function, type, retry, concurrency)
-            self.client.workers.append(worker._handler)
-            return worker
-
-        return make if function is None else make(function)
-
 
 def _retry_of(retry: Backoff | None) -> Backoff | None:
     if isinstance(retry, int | float | str):
@@ -320,12 +336,13 @@ class Worker(Generic[Arguments]):
     """
 
     def __init__(
-        self, queue: Queue, function: Callable[Arguments, Any], type: Any, retry: Backoff | None, concurrency: int
+        self, queue: Receiving, function: Callable[Arguments, Any], type: Any, retry: Backoff | None, concurrency: int
     ) -> None:
-        self.queue = queue
+        #: The `Queue` or `Queues` that has created this worker.
+        self.queue: Any = queue
         self.__name__: str = getattr(function, "__name__", "worker")
         self.__doc__ = function.__doc__
-        self._handler = Handler(self.__name__, function, queue.name, queue._visibility, type, retry, concurrency)
+        self._handler = Handler(self.__name__, function, queue._source, queue._visibility, type, retry, concurrency)
 
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any:
         return self._handler.function(*args, **options)

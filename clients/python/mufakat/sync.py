@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import TracebackType
@@ -29,6 +29,7 @@ from ._sync.locks import Lock as Lock
 from ._sync.queues import DeadLetters as DeadLetters
 from ._sync.queues import Message as Message
 from ._sync.queues import Queue as Queue
+from ._sync.queues import Queues as Queues
 from ._threads import Portal
 from ._working.run import DRAIN_SECONDS, Run
 from ._working.run import current_message as current_message
@@ -93,6 +94,19 @@ class Client:
     def queue(self, name: str, *, visibility: float | None = 30.0, retry: Backoff | None = RETRY) -> Queue:
         """Returns the queue with this name."""
         return Queue(self._portal, self._client.queue(name, visibility=visibility, retry=retry))
+
+    def queues(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        prefix: str | None = None,
+        strict: bool = False,
+        visibility: float | None = 30.0,
+        retry: Backoff | None = RETRY,
+    ) -> Queues:
+        """Returns a set of queues to receive from: those in `names`, or all whose names start with `prefix`."""
+        queues = self._client.queues(names, prefix=prefix, strict=strict, visibility=visibility, retry=retry)
+        return Queues(self._portal, queues)
 
     def cache(self, *, prefix: str = "") -> Cache:
         """Returns the cache. `prefix` is prepended to every key."""

@@ -1,4 +1,4 @@
-"""Receives the messages of one queue, and extends their visibility timeout until they are settled."""
+"""Receives the messages of a source, and extends their visibility timeout until they are settled."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from .._isolation import Isolation
 from .._values import as_type
 from ..backoff import Backoff
 from .message import RETRY, Message, reason_of
+from .source import Source
 
 #: Fraction of the visibility timeout after which a message is extended.
 EXTENDED_SHARE = 1 / 3
@@ -37,7 +38,7 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class Consumer(Holder):
-    """One subscription to a queue, and the messages that it has delivered.
+    """One subscription to a queue or a set of queues, and the messages that it has delivered.
 
     If `visibility` or `retry` is None, the queue's setting applies.
     """
@@ -45,7 +46,7 @@ class Consumer(Holder):
     def __init__(
         self,
         client: ClientBase,
-        queue: str,
+        source: Source | str,
         visibility: float | None,
         concurrency: int,
         retry: Backoff | None = RETRY,
@@ -55,7 +56,7 @@ class Consumer(Holder):
         #: Sends requests. The client replaces its `calls` in a new event loop or after a fork; this is the original.
         self.calls: Calls = client.calls
         self.isolation: Isolation = client.isolation
-        self._queue = queue
+        self.source: Source = Source((source,)) if isinstance(source, str) else source
         self.visibility = visibility
         self._concurrency = concurrency
         #: True if the node pushes messages. Otherwise each `take` sends a request.
@@ -70,6 +71,7 @@ class Consumer(Holder):
         #: and this limit drops to 1. It grows by 1 per taken message, so that a further suspect requeues only a few.
         self._window = sys.maxsize
         #: Number of further messages that the consumer has room for, but has not requested because of `_window`.
+        #: It is negative while the node has more credit than `resize` has left room for.
         self._withheld = 0
         #: True if the latest message was requested from inside the handler of another message.
         self.is_nested: bool = False
@@ -78,7 +80,7 @@ class Consumer(Holder):
         self._is_awaited = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        body = {"queue": queue, "visibility": visibility, "consumer": client.name}
+        body = {**self.source.fields, "visibility": visibility, "consumer": client.name}
         self._subscription = Subscription(self.calls, "queue.consume", lambda: body, self._credit, self.on_late)
         client.holders[self] = None
         if self.is_subscribed:
@@ -181,11 +183,27 @@ class Consumer(Holder):
             for delivery in deliveries_in(answer or {}):
                 self.on_late({"data": delivery})
 
-        body = {"queue": self._queue, "visibility": self.visibility, "consumer": self.client.name}
+        body = {**self.source.fields, "visibility": self.visibility, "consumer": self.client.name}
         body |= {"wait": wait, "max": count}
         # No idempotency key is needed: the node requeues the messages if the caller has disconnected.
         answer = await self.client.calls.ask("queue.deq", body, changes=False, wait=wait, undo=undo)
         return [self._receive({"data": delivery}) for delivery in deliveries_in(answer)]
+
+    def resize(self, concurrency: int) -> None:
+        """Changes the capacity of a subscription. Call it in the event loop; `next` may be waiting.
+
+        A node keeps the credit that it already has. So a lower capacity takes effect as messages are settled.
+        """
+        assert self.is_subscribed, "only a subscription has a capacity"
+        change, self._concurrency = concurrency - self._concurrency, concurrency
+        self._add_room(change)
+
+    def _add_room(self, count: int) -> None:
+        """Passes new room to the node as credit, unless the node has too much. `count` may be negative."""
+        credit = max(count + min(self._withheld, 0), 0)
+        self._withheld += count - credit
+        if credit:
+            self._subscription.allow(credit)
 
     def close(self) -> None:
         """Unsubscribes and requeues the buffered messages. Messages in progress are still extended."""
@@ -202,7 +220,7 @@ class Consumer(Holder):
 
     def on_ended(self) -> None:
         self._count -= 1
-        self._subscription.allow(1)
+        self._add_room(1)
         self._stop_timer_if_finished()
 
     def on_forgotten(self) -> None:
@@ -239,9 +257,9 @@ class Consumer(Holder):
             return
         self._has_hinted = True
         logger.warning(
-            "the consumer of %r is blocked by its %d unacknowledged message(s): handle each message in "
+            "the consumer of %s is blocked by its %d unacknowledged message(s): handle each message in "
             "`with message` or `async with message`, or call its `ack`",
-            self._queue,
+            self.source,
             self._count,
         )
 
@@ -250,14 +268,14 @@ class Consumer(Holder):
 
     def _credit(self) -> int:
         """Returns the number of messages that a node may push on a new subscription. It is at most `_window`."""
-        capacity = self._capacity()
-        self._withheld = max(capacity - self._window, 0)
-        return capacity - self._withheld
+        credit = min(self._capacity(), self._window)
+        self._withheld = self._concurrency - self._count - credit
+        return credit
 
     def _begin(self, message: Message[Any]) -> Message[Any]:
         self.working.add(message)
         self._window += 1
-        if self._withheld and (self.is_nested or not message.is_suspect):
+        if self._withheld > 0 and (self.is_nested or not message.is_suspect):
             self._withheld -= 1
             self._subscription.allow(1)
         if self._timer is None:
@@ -282,7 +300,7 @@ class Consumer(Holder):
         if due := [each for each in kept if not only_due or each.renew_at_s <= now_s]:
             for each in due:
                 each.renew_at_s = inf
-            self.client.background.start(self._extend(due), f"mufakat extends messages of {self._queue!r}")
+            self.client.background.start(self._extend(due), f"mufakat extends messages of {self.source}")
         if kept or (self._takes_more and not self._is_awaited):
             # Keep the timer running. Messages that arrive while the program is busy must be extended, too.
             self._extend_later()

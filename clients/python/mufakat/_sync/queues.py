@@ -100,13 +100,73 @@ class DeadLetters:
         return self._portal.run(self._dead.redrive(chosen, progress=progress))
 
 
-class Queue:
+class Receiving:
+    """The methods that receive messages. `Queue` and `Queues` share them."""
+
+    def __init__(self, portal: Portal, receiving: mufakat.Queue | mufakat.Queues) -> None:
+        self._portal = portal
+        self._receiving = receiving
+
+    @overload
+    def consume(self, *, concurrency: int = 1) -> Iterator[Message[Any]]: ...
+
+    @overload
+    def consume(self, *, type: type[Payload], concurrency: int = 1) -> Iterator[Message[Payload]]: ...
+
+    def consume(self, *, type: Any = Any, concurrency: int = 1) -> Iterator[Message[Any]]:
+        """Yields messages as they arrive, until the caller stops iterating."""
+        messages = self._portal.each(self._receiving.consume(type=type, concurrency=concurrency))
+        return (Message(self._portal, message) for message in messages)
+
+    @overload
+    def take(self, *, wait: float = 0.0) -> Message[Any] | None: ...
+
+    @overload
+    def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
+
+    def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
+        """Returns one message, or None after `wait` seconds. A node failure does not requeue the message."""
+        message = self._portal.run(self._receiving.take(type=type, wait=wait))
+        return None if message is None else Message(self._portal, message)
+
+    @overload
+    def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Any]]: ...
+
+    @overload
+    def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
+
+    def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
+        """Like `take`, but returns up to `count` messages as soon as at least one is available."""
+        messages = self._portal.run(self._receiving.take_many(count, type=type, wait=wait))
+        return [Message(self._portal, message) for message in messages]
+
+    @overload
+    def worker(self, function: Callable[Arguments, Any], /) -> Worker[Arguments]: ...
+
+    @overload
+    def worker(
+        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+    ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
+
+    def worker(
+        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+    ) -> Any:
+        """Registers a function as a worker. `Client.run` calls it for each message."""
+        make = self._receiving.worker(type=type, retry=retry, concurrency=concurrency)
+        return make if function is None else make(function)
+
+
+class Queues(Receiving):
+    """A set of queues to receive from; see `mufakat.Queues`."""
+
+
+class Queue(Receiving):
     """A message queue; see `mufakat.Queue`."""
 
     def __init__(self, portal: Portal, queue: mufakat.Queue) -> None:
+        super().__init__(portal, queue)
         self.name: str = queue.name
         self.dead: DeadLetters = DeadLetters(portal, queue.dead)
-        self._portal = portal
         self._queue = queue
         self._calls = BlockingCalls(portal, queue.client)
 
@@ -186,54 +246,6 @@ class Queue:
     def cancel(self, *ids: str) -> dict[str, str]:
         """Cancels these messages. Maps each id to `cancelled`, `in_flight` or `not_found`."""
         return self._portal.run(self._queue.cancel(*ids))
-
-    @overload
-    def consume(self, *, concurrency: int = 1) -> Iterator[Message[Any]]: ...
-
-    @overload
-    def consume(self, *, type: type[Payload], concurrency: int = 1) -> Iterator[Message[Payload]]: ...
-
-    def consume(self, *, type: Any = Any, concurrency: int = 1) -> Iterator[Message[Any]]:
-        """Yields messages as they arrive, until the caller stops iterating."""
-        messages = self._portal.each(self._queue.consume(type=type, concurrency=concurrency))
-        return (Message(self._portal, message) for message in messages)
-
-    @overload
-    def take(self, *, wait: float = 0.0) -> Message[Any] | None: ...
-
-    @overload
-    def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
-
-    def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
-        """Returns one message, or None after `wait` seconds. A node failure does not requeue the message."""
-        message = self._portal.run(self._queue.take(type=type, wait=wait))
-        return None if message is None else Message(self._portal, message)
-
-    @overload
-    def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Any]]: ...
-
-    @overload
-    def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
-
-    def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
-        """Like `take`, but returns up to `count` messages as soon as at least one is available."""
-        messages = self._portal.run(self._queue.take_many(count, type=type, wait=wait))
-        return [Message(self._portal, message) for message in messages]
-
-    @overload
-    def worker(self, function: Callable[Arguments, Any], /) -> Worker[Arguments]: ...
-
-    @overload
-    def worker(
-        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
-    ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
-
-    def worker(
-        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
-    ) -> Any:
-        """Registers a function as a worker of this queue. `Client.run` calls it for each message."""
-        make = self._queue.worker(type=type, retry=retry, concurrency=concurrency)
-        return make if function is None else make(function)
 
     # Administration
 

@@ -66,7 +66,7 @@ class Run:
         self._client = client
         self._handlers = tuple(handlers)
         self._loop = asyncio.get_running_loop()
-        self._watch = LoopWatch(client, {each.queue: each.visibility for each in handlers})
+        self._watch = LoopWatch(client, {name: each.visibility for each in handlers for name in each.source.names})
         self._stopping = asyncio.Event()
         #: The time at which a stop was requested. No job starts afterwards.
         self._stopped_s: float | None = None
@@ -130,22 +130,22 @@ class Run:
         await asyncio.Event().wait()
 
     async def _warn_of_lower_limit(self, handler: Handler) -> None:
-        if handler.retry is None or handler.retry.max_attempts is None:
+        if handler.retry is None or handler.retry.max_attempts is None or not handler.source.is_single:
             return
         # `_receive` reports an unreachable cluster or a missing permission.
         with suppress(MufakatError):
-            stats = await self._client.ask("queue.stats", {"queue": handler.queue}, changes=False)
+            stats = await self._client.ask("queue.stats", {"queue": handler.source.names[0]}, changes=False)
             if 0 < (limit := stats["settings"]["max_deliveries"]) < handler.retry.max_attempts:
                 logger.warning(
                     "%s has max_attempts=%d, but queue %r allows only %d deliveries: raise its `max_deliveries`",
                     handler.name,
                     handler.retry.max_attempts,
-                    handler.queue,
+                    handler.source.names[0],
                     limit,
                 )
 
     async def _receive(self, handler: Handler, threads: Threads, jobs: Jobs) -> None:
-        consumer = Consumer(self._client, handler.queue, handler.visibility, handler.concurrency, handler.retry)
+        consumer = Consumer(self._client, handler.source, handler.visibility, handler.concurrency, handler.retry)
         with closing(consumer):
             while True:
                 message = await consumer.next(handler.type)
