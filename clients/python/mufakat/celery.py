@@ -129,7 +129,7 @@ class Channel(RoutingChannel):
             super().close()
             # The process may exit next. A channel that has never received needs no prefetcher.
             late = [self._prefetcher.requeue_late()] if "_prefetcher" in vars(self) else []
-            ending = tuple(self._settler.pending) if "_settler" in vars(self) else ()
+            ending = self._settler.pending.copy() if "_settler" in vars(self) else ()
             wait((*ending, *late), END_SECONDS)
 
     # Messages

@@ -47,3 +47,17 @@ def test_unanswered_ack_does_not_hold_back_the_next(settler):
     second.batch.result(10)
     assert not first.batch.done()
     first.answer.set_result(None)
+
+
+def test_a_batch_may_end_while_another_thread_reads_the_pending_batches(settler):
+    """Without the GIL, another thread can run between two steps of `tuple(dict.values())`."""
+
+    class Interrupted(dict):
+        def values(self):
+            for each in super().values():
+                self.clear()
+                yield each
+
+    settler.pending = Interrupted({Future(): [None]})
+
+    assert settler.count_pending() == 1

@@ -29,7 +29,7 @@ class Settler:
     def __init__(self, site: sync.Client, notify: Callable[[], None]) -> None:
         self._site = site
         self._notify = notify
-        #: The batches that the cluster has not confirmed yet.
+        #: The batches that the cluster has not confirmed yet. The client's thread removes them, so iterate a copy.
         self.pending: dict[Future[None], Batch] = {}
         #: The batch that still takes settlements.
         self._open: tuple[Future[None], Batch] | None = None
@@ -39,7 +39,7 @@ class Settler:
         self._sent: list[asyncio.Task[object]] = []
 
     def count_pending(self) -> int:
-        return sum(map(len, tuple(self.pending.values())))
+        return sum(map(len, self.pending.copy().values()))
 
     def add(self, end: Coroutine[Any, Any, object]) -> Future[None]:
         """Returns the future of the settlement's batch. The request continues if the caller stops waiting."""
