@@ -96,6 +96,12 @@ class Consumer(Holder):
         finally:
             hint.cancel()
 
+    async def next_to_run(self) -> Message[Any]:
+        """Like `next`, for a framework that runs each message separately."""
+        message = await self._next(Any)
+        message.is_entered = True
+        return message
+
     async def _next(self, kind: Any) -> Message[Any]:
         while True:
             self.is_nested = self.isolation.is_in_handler
@@ -197,6 +203,10 @@ class Consumer(Holder):
         assert self.is_subscribed, "only a subscription has a capacity"
         change, self._concurrency = concurrency - self._concurrency, concurrency
         self._add_room(change)
+
+    def resize_to_one_more(self) -> None:
+        """Makes room for one message in addition to the unsettled ones."""
+        self.resize(self._count + 1)
 
     def _add_room(self, count: int) -> None:
         """Passes new room to the node as credit, unless the node has too much. `count` may be negative."""
