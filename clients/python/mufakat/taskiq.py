@@ -114,7 +114,8 @@ class MufakatBroker(AsyncBroker):
         consumer = Consumer(self._client, self._queue.name, self._visibility, 0)
         waiting: list[Message[Any]] = []
         try:
-            with LoopWatch(self._client, {self._queue.name: self._visibility}) as watch:
+            with LoopWatch(self._client) as watch:
+                watch.follow(consumer)
                 while True:
                     try:
                         waiting += await consumer.take_to_run(self._prefetch, WAIT_SECONDS)

@@ -6,6 +6,7 @@ import pytest
 
 import mufakat.sync
 from mufakat._working import loop_watch
+from mufakat.messages import Consumer, Source
 from tests.helpers import eventually
 from tests.library.scripted import STALE, concurrently, scripted
 
@@ -89,3 +90,26 @@ async def test_message_that_timed_out_while_the_loop_was_blocked_is_not_started(
             await node.wait_asked("queue.ack", 2)
 
     assert started == ["blocks", "still ours"]
+
+
+async def test_unread_messages_of_a_set_are_found_without_a_request_for_each_queue():
+    def listed(asked):
+        rows = [("c:1", 2), ("other", 1)] if "after" not in asked.body else [("n:7", 1), ("c:2", 0)]
+        return {"queues": [{"queue": name, "in_flight": count} for name, count in rows], "next": "more"}
+
+    def peeked(asked):
+        consumers = {asked.body["queue"]: client.name, "foreign": "another worker"}
+        return {"messages": [{"msg_id": id, "consumer": name} for id, name in consumers.items()], "next": None}
+
+    async with scripted(queue_list=listed, queue_peek=peeked) as (client, node):
+        watch = loop_watch.LoopWatch(client)
+        watch.follow(Consumer(client, Source(prefix="c:"), 7, 1))
+        watch.follow(Consumer(client, Source(tuple(f"n:{number}" for number in range(5_000))), None, 1))
+
+        await watch._extend([], client.calls)
+
+    assert sorted(node.values_of("queue.peek", "queue")) == ["c:1", "n:7"]
+    assert {each.body["msg_id"]: each.body.get("visibility") for each in node.of("queue.extend")} == {
+        "c:1": 7,
+        "n:7": None,
+    }

@@ -66,7 +66,7 @@ class Run:
         self._client = client
         self._handlers = tuple(handlers)
         self._loop = asyncio.get_running_loop()
-        self._watch = LoopWatch(client, {name: each.visibility for each in handlers for name in each.source.names})
+        self._watch = LoopWatch(client)
         self._stopping = asyncio.Event()
         #: The time at which a stop was requested. No job starts afterwards.
         self._stopped_s: float | None = None
@@ -146,6 +146,7 @@ class Run:
 
     async def _receive(self, handler: Handler, threads: Threads, jobs: Jobs) -> None:
         consumer = Consumer(self._client, handler.source, handler.visibility, handler.concurrency, handler.retry)
+        self._watch.follow(consumer)
         with closing(consumer):
             while True:
                 message = await consumer.next(handler.type)
