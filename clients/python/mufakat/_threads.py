@@ -8,17 +8,22 @@ functions run in greenlets of the caller's thread.
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import queue
 import sys
 from _queue import Empty, SimpleQueue
 from _thread import RLock
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, wait
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from threading import Semaphore, Thread
+from heapq import heappop, heappush
+from math import inf
+from threading import Thread
+from time import monotonic
 from typing import Any, TypeVar
 from weakref import WeakSet
 
@@ -39,16 +44,35 @@ OWN_THREAD_ERROR = (
 WAKEUP_SECONDS = 0.1 if sys.platform == "win32" and sys.version_info < (3, 14) else None
 
 
+#: A thread of a pool ends after this time without work.
+IDLE_SECONDS = 10.0
+#: The number of ended threads whose thread-local objects may wait for the garbage collector; see `_Leftovers`.
+UNCOLLECTED_THREADS_MAX = 16
+
+_Work = tuple[Future[Any], Callable[[], Any]]
+
+
 class Threads:
-    """A pool of up to `count_max` daemon threads. A new thread starts when work arrives and all others are busy."""
+    """A pool of up to `count_max` daemon threads. A new thread starts when work arrives and all others are busy.
+
+    A function may keep a database connection in a thread-local variable. So threads are reused, and serve only one
+    pool. An idle thread ends, except in a pool of one thread. Its function may rely on always having the same
+    thread, as a global `sqlite3` connection does.
+    """
 
     def __init__(self, count_max: int, name: str) -> None:
         self._count_max = count_max
         self._name = name
+        #: Guards the following fields.
+        self._lock = RLock()
         self._count = 0
-        #: Counts the idle threads that have no work assigned yet.
-        self._idle = Semaphore(0)
-        self._work: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
+        #: A heap with the numbers of ended threads. Reusing them keeps the set of thread names small.
+        self._free_numbers: list[int] = []
+        #: The inboxes of the idle threads. The last one gets the next work, so that the spare threads can end.
+        self._idle: dict[SimpleQueue[_Work | None], None] = {}
+        #: Work that arrived while `count_max` threads were busy.
+        self._backlog: deque[_Work] = deque()
+        self._is_closed = False
 
     def submit(self, function: Callable[[], Result]) -> Future[Result]:
         future: Future[Result] = shared_future()
@@ -56,23 +80,84 @@ class Threads:
             # The function may use the program's sockets, which work only in the thread of their hub.
             hub.spawn(fulfil, future, function)
             return future
-        self._work.put((future, function))
-        if not self._idle.acquire(blocking=False) and self._count < self._count_max:
-            self._count += 1
-            Thread(target=self._thread_main, name=f"{self._name} {self._count}", daemon=True).start()
+        with self._lock:
+            if self._idle:
+                self._idle.popitem()[0].put((future, function))
+            elif self._count < self._count_max:
+                self._start_thread((future, function))
+            else:
+                self._backlog.append((future, function))
         return future
 
     def close(self) -> None:
         """Makes the threads exit after they have finished the submitted work."""
-        for _ in range(self._count):
-            self._work.put(None)
+        with self._lock:
+            self._is_closed = True
+            while self._idle:
+                self._idle.popitem()[0].put(None)
 
-    def _thread_main(self) -> None:
-        while (work := self._work.get()) is not None:
+    def _start_thread(self, work: _Work) -> None:
+        inbox: SimpleQueue[_Work | None] = SimpleQueue()
+        inbox.put(work)
+        number = self._free_numbers[0] if self._free_numbers else self._count + 1
+        # Count the thread afterwards, because the system may refuse to start it.
+        Thread(target=self._thread_main, args=(inbox, number), name=f"{self._name} {number}", daemon=True).start()
+        self._count += 1
+        if self._free_numbers:
+            heappop(self._free_numbers)
+
+    def _thread_main(self, inbox: SimpleQueue[_Work | None], number: int) -> None:
+        _leftovers.maybe_collect()
+        while (work := self._next_work(inbox, number)) is not None:
             fulfil(*work)
             # Drop the reference, so that the finished work can be garbage-collected while this thread is idle.
             del work
-            self._idle.release()
+            with self._lock:
+                if self._backlog:
+                    inbox.put(self._backlog.popleft())
+                elif self._is_closed:
+                    return
+                else:
+                    self._idle[inbox] = None
+
+    def _next_work(self, inbox: SimpleQueue[_Work | None], number: int) -> _Work | None:
+        """Returns None if the thread must end."""
+        with suppress(Empty):
+            return inbox.get(timeout=IDLE_SECONDS if self._count_max > 1 else None)
+        with self._lock:
+            if inbox not in self._idle:
+                # `submit` or `close` has chosen this thread just after the timeout.
+                return inbox.get()
+            del self._idle[inbox]
+            self._count -= 1
+            heappush(self._free_numbers, number)
+        _leftovers.threads += 1
+        return None
+
+
+class _Leftovers:
+    """Frees the thread-local objects of ended threads, before new threads create further ones.
+
+    An object in a reference cycle, such as a database connection of Django, needs a full garbage collection. In a
+    large program, hundreds of connections could stay open until Python starts one.
+    """
+
+    def __init__(self) -> None:
+        #: The number of threads that have ended since the last collection. An estimate is enough, so it has no lock.
+        self.threads = 0
+        self._collected_s = -inf
+
+    def maybe_collect(self) -> bool:
+        # A collection pauses the whole program, so it must be rare.
+        is_due = self.threads >= UNCOLLECTED_THREADS_MAX and monotonic() - self._collected_s >= IDLE_SECONDS
+        if not is_due or not gc.isenabled():
+            return False
+        self.threads, self._collected_s = 0, monotonic()
+        gc.collect()
+        return True
+
+
+_leftovers = _Leftovers()
 
 
 class Portal:
