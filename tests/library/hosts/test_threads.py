@@ -47,6 +47,15 @@ async def ask(calls):
 _system_threads.start_thread(lambda: _client_base.send_from_thread(mufakat.connect(url), ask), "helper")()
 assert found == [True, False], found
 """,
+    "start_no_hub_in_the_thread_that_watches_a_worker": """
+from mufakat import _system_threads
+from mufakat._working.loop_watch import LoopWatch
+async def create():
+    return LoopWatch(mufakat.connect(url))
+watch, hubs = asyncio.run(create()), []
+_system_threads.start_thread(lambda: (watch._watch(), hubs.append(gevent.hub._get_hub())), "helper")()
+assert hubs == [None], hubs
+""",
     "stop_waiting_at_a_timeout": """
 with mk.lock(key):
     assert gevent.spawn(gevent.with_timeout, 0.1, mk.lock(key).acquire, timeout_value="late").get() == "late"

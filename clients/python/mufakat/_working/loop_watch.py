@@ -20,7 +20,7 @@ from inspect import CO_COROUTINE
 from itertools import dropwhile, islice
 from math import inf
 from os.path import commonprefix
-from time import monotonic, sleep
+from time import monotonic
 from types import FrameType
 from typing import Any, Self
 from weakref import WeakSet, WeakValueDictionary
@@ -185,7 +185,8 @@ class LoopWatch:
 
     def _watch(self) -> None:
         while self._is_open or any(message.is_held for message in self._kept()):
-            sleep(CHECK_SECONDS)
+            # gevent's `sleep` would run a hub in this thread, whose timer crashes an interpreter that is exiting.
+            original("time", "sleep")(CHECK_SECONDS)
             if self._loop.is_closed():
                 return
             if self._messages:
