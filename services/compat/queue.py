@@ -58,20 +58,34 @@ PLAIN = QueueSettings(
     dead_ttl_ms=0,
 )
 
-MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "payloads", "store"))
+MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "payloads", "store", "turns"))
 #: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
 STORE = Conversion(
     moved=("bytes", "calendar", "dead_bytes", "large_bytes", "messages", "next_id", "next_receipt", "time_ms"),
-    replaced=("changed_queues", "expiry_budget", "forget_at_ms", "idle", "queue_calendar", "queues", "version"),
+    replaced=(
+        "changed_queues",
+        "expiry_budget",
+        "forget_at_ms",
+        "idle",
+        "in_flight_max",
+        "offers",
+        "queue_calendar",
+        "queues",
+        "reopened",
+        "version",
+    ),
     unused=(
         "by_source",
         "changed_groups",
         "consumers",
         "dates",
+        "dead_letter_queues",
         "dedup_bytes",
         "garbage",
         "has_more_idle",
         "label_bytes",
+        "last_turn",
+        "lists",
         "moves",
         "popped",
         "queues_due",
@@ -92,8 +106,8 @@ QUEUE = Conversion(
         "ready",
         "settings",
     ),
-    replaced=("empty_since_ms", "name", "topic"),
-    unused=("dedup", "due_ms", "groups", "held_up", "move_scope", "running"),
+    replaced=("empty_since_ms", "name"),
+    unused=("dedup", "due_ms", "groups", "held_up", "move_scope", "running", "turn"),
 )
 
 
@@ -153,6 +167,7 @@ class Version0QueueMachine(QueueMachine):
         self.advance(context)
         result = self._handlers[type(command)](context, command)
         self.store.changed_queues.clear()
+        self.store.announce_reopened(context)
         return result
 
     def advance(self, context: ApplyContext, command: object = None) -> None:

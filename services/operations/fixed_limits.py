@@ -28,7 +28,13 @@ from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
 from mufakat_server.services.queue.local import waiting
 from mufakat_server.services.queue.local.parts import local_queues
 from mufakat_server.services.queue.moves.state import MOVES_MAX, MOVES_PER_QUEUE_MAX
-from mufakat_server.services.queue.replicated.limits import CONSUMERS_MAX, LABEL_BYTES_MAX, LABEL_BYTES_PER_QUEUE_MAX
+from mufakat_server.services.queue.replicated.limits import (
+    CONSUMERS_MAX,
+    LABEL_BYTES_MAX,
+    LABEL_BYTES_PER_QUEUE_MAX,
+    LISTS_BYTES_MAX,
+    QUEUES_PER_LIST_MAX,
+)
 from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX
 from mufakat_server.services.queue.sweeps.state import SWEEPS_MAX
 
@@ -118,6 +124,17 @@ _QUEUE = (
     FixedLimit(
         "node_waiting_max", waiting.WAITING_MAX, "rejects",
         "Consumers that wait at one node.", local_usage=lambda context: local_queues(context).wait_lists.waiting,
+    ),
+    FixedLimit("queues_per_list_max", QUEUES_PER_LIST_MAX, "rejects", "Names in the `queues` of one request."),
+    FixedLimit(
+        "node_listed_queues_max", waiting.LISTED_NAMES_MAX, "rejects",
+        "Names in the `queues` of all consumers at one node. Equal lists count once.",
+        local_usage=lambda context: local_queues(context).wait_lists.listed_names,
+    ),
+    FixedLimit(
+        "lists_bytes_max", LISTS_BYTES_MAX, "evicts",
+        "Bytes of the recently used lists of `queues`. An evicted list is written to the log again.",
+        lambda machine: machine.store.lists.bytes,
     ),
     _cancellations(lambda context: len(local_queues(context).undelivered)),
 )  # fmt: skip

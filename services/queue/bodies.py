@@ -10,7 +10,7 @@ from math import ceil
 from typing import Annotated, ClassVar, Literal
 
 import msgspec
-from msgspec import Meta, Raw, Struct, field
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType, field
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.clock import Moment, since_1970_ms
@@ -23,6 +23,7 @@ from .replicated.limits import (
     HEADERS_BYTES_MAX,
     PEEK_MAX,
     PRIORITY_MAX,
+    QUEUES_PER_LIST_MAX,
     REASON_MAX,
     SEARCH_TEXT_MAX,
     VISIBILITY_MS_MAX,
@@ -31,6 +32,7 @@ from .replicated.limits import (
 from .replicated.messages import DEAD, DELAYED, READY
 from .replicated.queries import STATES, Cursor, parse_cursor
 from .replicated.query_results import StateName
+from .replicated.queue_sets import QueueSet, Source
 
 QUEUE_DEFAULT = "default"
 
@@ -127,8 +129,26 @@ class EnqBatchBody(Struct, forbid_unknown_fields=True):
     queue: Annotated[NewName, Meta(description="default queue of the messages")] = QUEUE_DEFAULT
 
 
-class DeqBody(Struct, forbid_unknown_fields=True):
-    queue: Name = QUEUE_DEFAULT
+class SourceBody(Struct, forbid_unknown_fields=True):
+    """Give at most one of `queue`, `queues` and `prefix`."""
+
+    NOT_BOTH: ClassVar = (("queue", "queues"), ("queue", "prefix"), ("queues", "prefix"))
+
+    queue: Annotated[Name | UnsetType, Meta(description="default: `default`")] = UNSET
+    queues: (
+        Annotated[
+            list[Name],
+            Meta(min_length=1, max_length=QUEUES_PER_LIST_MAX, description="up to 20,000 queues, which take turns"),
+        ]
+        | None
+    ) = None
+    strict: Annotated[bool, Meta(description="only with `queues`: an earlier queue always goes first")] = False
+    prefix: Annotated[
+        Name | None, Meta(description="all queues whose name begins with this, except each `dead_letter_queue`")
+    ] = None
+
+
+class DeqBody(SourceBody):
     max: Annotated[int, Meta(ge=1, le=BATCH_MAX)] = 1
     several_per_group: Annotated[
         bool, Meta(description="fill the batch with several messages per message group; process them in order")
@@ -139,8 +159,7 @@ class DeqBody(Struct, forbid_unknown_fields=True):
     payload: Raw = field(default_factory=Raw)
 
 
-class ConsumeBody(Struct, forbid_unknown_fields=True):
-    queue: Name = QUEUE_DEFAULT
+class ConsumeBody(SourceBody):
     visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
     consumer: Consumer = None
 
@@ -418,3 +437,24 @@ def cursor_after(body: PeekQuery) -> Cursor | None:
     if path is None and body.after:
         raise bad_request("The parameter `after` must be the `next` value of a page with the same `state`.")
     return path
+
+
+def names_of_source(body: SourceBody) -> list[str]:
+    """Returns the names that a token must cover. A token that covers a prefix covers all its queues."""
+    given = [name for name in (body.queue, body.prefix, *(body.queues or ())) if isinstance(name, str)]
+    return given or [QUEUE_DEFAULT]
+
+
+def source_in(body: SourceBody, name_bytes_max: int) -> Source:
+    """Validates the names without the stricter rules for new names, so that every existing queue stays usable."""
+    if (body.queue is not UNSET) + (body.queues is not None) + (body.prefix is not None) > 1:
+        raise bad_request("Give only one of the fields `queue`, `queues` and `prefix`.")
+    if body.queues is not None:
+        for name in body.queues:
+            check_name(name, "queues[]", name_bytes_max, is_new=False)
+        return QueueSet.of_list(body.queues, is_strict=body.strict)
+    if body.strict:
+        raise bad_request("The field `strict` needs `queues`, whose order it follows.")
+    if body.prefix is not None:
+        return QueueSet.of_prefix(check_name(body.prefix, "prefix", name_bytes_max, is_new=False))
+    return check_name(QUEUE_DEFAULT if body.queue is UNSET else body.queue, "queue", name_bytes_max, is_new=False)

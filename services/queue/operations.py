@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, Raw
 
 from mufakat_server.common.names import check_name
+from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
@@ -54,7 +55,7 @@ from .answers import (
     peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
-from .local.consuming import consume, consumer_args, count_deliveries
+from .local.consuming import consume, count_deliveries, dequeue_of
 from .local.growth import check_declaration, fit_reason
 from .local.loading import unreadable_error
 from .local.parts import local_queues
@@ -67,9 +68,11 @@ from .replicated import commands, queries
 from .replicated.capacity import unset_max_bytes
 from .replicated.machine import QueueMachine
 from .replicated.query_results import PeekResult
+from .replicated.queue_sets import Source
 
 _ONE = {"msg_id": "17", "receipt": "4"}
 _DELIVERY = messages_in(lambda body: (body,))
+_SOURCE = Names(bodies.names_of_source)
 
 queue = Operations(GROUP)
 
@@ -130,7 +133,7 @@ def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
 @queue.answers(
     "queue.deq",
     post("/queue/deq", elsewhere=("/queue/consume", "/queue/get", "/queue/receive", "/queue/subscribe")),
-    names=fields("queue"),
+    names=_SOURCE,
     refuses=WRITE,
     example={"queue": "default", "wait": 5},
 )
@@ -139,42 +142,40 @@ async def deq(
 ) -> Delivered | DeliveredMany | NothingDelivered | NotKept:
     """Receive one message, or up to `max`, for `visibility` seconds.
 
-    A message that is not acknowledged in that time is redelivered.
+    A message that is not acknowledged in that time is redelivered. With `queues` or `prefix`, the queues that have
+    ready messages take turns.
     """
-    _check_consumer(call, body)
-    visibility_ms = bodies.milliseconds(body.visibility)
-    consumer = consumer_args(call, body.consumer)
-    command = commands.Dequeue(
-        body.queue, body.max, visibility_ms, waits=body.wait > 0, several=body.several_per_group, **consumer
+    source, visibility_ms = await _checked_source(call, body), bodies.milliseconds(body.visibility)
+    command = dequeue_of(
+        call, source, body.max, visibility_ms, body.consumer, waits=body.wait > 0, several=body.several_per_group
     )
     result = await consume(call, command, body.wait)
     check(result)
     if "answer" in result:
         return msgspec.convert(result, NotKept)
-    count_deliveries(call, body.queue, [message["delivery"] for message in result.get("messages", ())])
+    count_deliveries(call, [(each["queue"], each["delivery"]) for each in result.get("messages", ())])
     return deliveries_of(result, many=body.max > 1)
 
 
 @queue.events(
     "queue.consume",
     BY_STREAM,
-    names=fields("queue"),
+    names=_SOURCE,
     of={"message": Message},
     refuses=WRITE,
     example={"queue": "jobs"},
 )
 async def consume_on(call: Call[QueueMachine], body: bodies.ConsumeBody) -> AsyncIterator[list[Event]]:
-    """Subscribe to a queue and receive messages as they arrive.
+    """Subscribe to a queue or a set of queues, and receive messages as they arrive.
 
     The client grants credit, which is the number of messages that it can accept. It has `visibility` seconds to
     acknowledge, requeue or extend each message, through any node. If the connection breaks, its unacknowledged
     messages are requeued after one second, unless the client extends them through another connection.
     """
-    _check_consumer(call, body)
-    visibility_ms = bodies.milliseconds(body.visibility)
-    async with aclosing(subscribe(call, body.queue, visibility_ms, body.consumer)) as batches:
+    source, visibility_ms = await _checked_source(call, body), bodies.milliseconds(body.visibility)
+    async with aclosing(subscribe(call, source, visibility_ms, body.consumer)) as batches:
         async for messages in batches:
-            count_deliveries(call, body.queue, [message.delivery for message in messages])
+            count_deliveries(call, [(message.queue, message.delivery) for message in messages])
             yield [Event("message", message) for message in messages]
 
 
@@ -191,7 +192,7 @@ async def pop(call: Call[QueueMachine], body: bodies.PopBody) -> Popped | Empty 
         return Empty()
     if "item" not in result:
         return to_answer(result, Popped, Empty)
-    count_deliveries(call, body.queue, [result["delivery"]])
+    count_deliveries(call, [(body.queue, result["delivery"])])
     assert type(result["item"]) is bytes, "`consume` loads the payload"
     return Popped(
         item=Raw(result["item"]),
@@ -202,10 +203,18 @@ async def pop(call: Call[QueueMachine], body: bodies.PopBody) -> Popped | Empty 
     )
 
 
-def _check_consumer(call: Call[QueueMachine], body: bodies.DeqBody | bodies.ConsumeBody) -> None:
-    check_queue_name(call, body.queue)
+async def _checked_source(call: Call[QueueMachine], body: bodies.DeqBody | bodies.ConsumeBody) -> Source:
+    name_bytes_max = call.context.settings.name_bytes_max
+    source = bodies.source_in(body, name_bytes_max)
     if body.consumer is not None:
-        check_name(body.consumer, "consumer", call.context.settings.name_bytes_max)
+        check_name(body.consumer, "consumer", name_bytes_max)
+    # Report older nodes now, and not when the first message arrives.
+    if not isinstance(source, str) and call.node().machine.version < commands.DequeueFromSet.SINCE:
+        # This node may only be behind.
+        await call.linearizable()
+        if call.node().machine.version < commands.DequeueFromSet.SINCE:
+            raise NotKnownToAll()
+    return source
 
 
 # Ending a delivery

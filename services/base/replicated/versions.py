@@ -21,7 +21,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 17
+KNOWN = 18
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -139,6 +139,10 @@ COLUMNS_SINCE = 14
 # Version 17. Lock: `RenewMany`.
 #: Queue: at `queues_max`, an idle queue makes room for a new one, and `Configure` restarts a queue's idle time.
 MAKING_ROOM_SINCE = 17
+
+# Version 18. Queue: `DequeueFromSet`.
+#: Queue: its first message moves a queue to the end of the order of queues, which decides the labels in metrics.
+USE_ORDER_SINCE = 18
 
 
 class UnknownCommand(ValueError):

@@ -71,7 +71,7 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     check(result)
     deliveries = result.get("messages", [])
     if "replayed" not in result:
-        count_deliveries(call, queue.name, [each["delivery"] for each in deliveries])
+        count_deliveries(call, [(queue.name, each["delivery"]) for each in deliveries])
     due_ms = result.get("due_ms") if is_fifo else None
     is_chosen = _selector(params.message_attribute_names or ())
     names = {*(params.attribute_names or ()), *(params.message_system_attribute_names or ())}

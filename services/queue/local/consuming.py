@@ -16,7 +16,7 @@ delivery is undone, and the message is delayed so that it does not block its que
 
 import asyncio
 from functools import partial
-from typing import TypedDict
+from typing import Any, TypedDict
 
 from msgspec.structs import replace
 
@@ -26,14 +26,14 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 
 from ..replica import store_of
-from ..replicated import queries
-from ..replicated.commands import Dequeue, Nack, Pop
-from ..replicated.dequeuing import nothing_for
+from ..replicated.commands import Dequeue, DequeueFromSet, Nack, Pop, Take, source_of
+from ..replicated.dequeuing import UNKNOWN_LIST, nothing_for
 from ..replicated.machine import QueueMachine
+from ..replicated.queue_sets import Source
 from ..replicated.results import DequeueResult
 from .loading import PayloadLoader, unreadable_error
 from .parts import local_queues
-from .waiting import Waiter
+from .sleepers import Waiter
 
 #: An SQS long poll tries again at this interval while its queue has ready messages, but too many in flight.
 RECHECK_S = 1.0
@@ -58,7 +58,15 @@ def consumer_args(call: Call[QueueMachine], consumer: str | None) -> ConsumerFie
     return {"consumer": name, "node": call.context.node_id}
 
 
-async def consume(call: Call[QueueMachine], command: Dequeue | Pop, wait_s: float) -> DequeueResult:
+def dequeue_of(
+    call: Call[QueueMachine], source: Source, count: int, visibility_ms: int, consumer: str | None, **flags: bool
+) -> Dequeue | DequeueFromSet:
+    """Returns the command for one queue or a set. `flags` are `waits` and `several`."""
+    fields: dict[str, Any] = {"max": count, "visibility_ms": visibility_ms, **flags, **consumer_args(call, consumer)}
+    return Dequeue(source, **fields) if isinstance(source, str) else DequeueFromSet(*source, **fields)
+
+
+async def consume(call: Call[QueueMachine], command: Take, wait_s: float) -> DequeueResult:
     """Runs `command` until it delivers a message or `wait_s` is over, and returns the last result.
 
     If no message arrives and `command.waits` is set, the result is `{"waiting": True}`. Raises the errors of `take`
@@ -68,7 +76,7 @@ async def consume(call: Call[QueueMachine], command: Dequeue | Pop, wait_s: floa
         return await take_if_ready(call, command)
     now = asyncio.get_running_loop().time
     give_up = now() + wait_s
-    with local_queues(call.context).wait_lists.waiter_in(command.queue, call.given_key) as waiter:
+    with local_queues(call.context).wait_lists.waiter_in(source_of(command), call.given_key) as waiter:
         result = await take_if_ready(call, command)
         while "waiting" in result:
             if "reason" in result:
@@ -79,22 +87,23 @@ async def consume(call: Call[QueueMachine], command: Dequeue | Pop, wait_s: floa
         return result
 
 
-async def take_if_ready(call: Call[QueueMachine], command: Dequeue | Pop) -> DequeueResult:
+async def take_if_ready(call: Call[QueueMachine], command: Take) -> DequeueResult:
     """Like `take`, but avoids writing a log entry if a linearizable read shows that the queue is empty."""
-    if not _may_find(call, command.queue):
+    source = source_of(command)
+    if not _may_find(call, source):
         await call.linearizable()
-        if not _may_find(call, command.queue):
+        if not _may_find(call, source):
             return await _find_nothing(call, command)
     return await take(call, command)
 
 
-def _may_find(call: Call[QueueMachine], queue: str) -> bool:
+def _may_find(call: Call[QueueMachine], source: Source) -> bool:
     """Returns True if a message is ready, or may become ready when overdue timers (such as delays) are processed."""
     node = call.node()
-    return queries.may_have_ready(store_of(node), queue, node.cluster_time_ms())
+    return node.machine.inner.may_have_ready(source, node.cluster_time_ms())
 
 
-async def take(call: Call[QueueMachine], command: Dequeue | Pop) -> DequeueResult:
+async def take(call: Call[QueueMachine], command: Take) -> DequeueResult:
     """Proposes `command` until it delivers a message or no message is ready, and returns the result.
 
     Raises RaftError (see `RaftReplica.propose`), or ApiError 429 if too many expired messages must be dropped first.
@@ -105,13 +114,13 @@ async def take(call: Call[QueueMachine], command: Dequeue | Pop) -> DequeueResul
         # "waiting" with a "reason" means that an SQS queue has too many messages in flight. Retrying would not help.
         if "waiting" not in result or "reason" in result:
             return result
-        store = store_of(call.node())
-        if not queries.may_have_ready(store, command.queue, store.time_ms):
+        machine = call.node().machine.inner
+        if not machine.may_have_ready(source_of(command), machine.store.time_ms):
             return await _find_nothing(call, command)
     raise refused("overloaded", "The queue is dropping expired messages; try again in a moment.")
 
 
-async def _find_nothing(call: Call[QueueMachine], command: Dequeue | Pop) -> DequeueResult:
+async def _find_nothing(call: Call[QueueMachine], command: Take) -> DequeueResult:
     """Returns the result for an empty queue.
 
     A request with an idempotency key still needs a log entry, which stores the empty result or finds an earlier one.
@@ -123,22 +132,19 @@ async def _find_nothing(call: Call[QueueMachine], command: Dequeue | Pop) -> Deq
 
 async def wait_ready(call: Call[QueueMachine], waiter: Waiter, give_up: float) -> bool:
     """Waits until a dequeue may have a result. Returns False if the time is over or the client has disconnected."""
+    wait_lists = local_queues(call.context).wait_lists
     while (left_s := give_up - asyncio.get_running_loop().time()) > 0:
-        is_woken = await waiter.wait_woken(left_s)
+        is_ready = await wait_lists.wait(waiter, left_s)
         if call.is_disconnected():
-            if is_woken:
-                # Restore the wake-up, so that it passes to the next waiter when this waiter leaves the list.
-                waiter.wake()
             return False
+        has_key_notice, waiter.has_key_notice = waiter.has_key_notice, False
         # Another attempt of this request may have taken a message. A dequeue then returns the stored response.
-        if is_woken or (waiter.take_key_notice() and call.node().machine.has_state and call.has_known_key()):
+        if is_ready or (has_key_notice and call.node().machine.has_state and call.has_known_key()):
             return True
     return False
 
 
-async def ask(
-    call: Call[QueueMachine], command: Dequeue | Pop, original: Dequeue | Pop | None = None
-) -> DequeueResult:
+async def ask(call: Call[QueueMachine], command: Take, original: Take | None = None) -> DequeueResult:
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
     If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
     node, local = call.node(), local_queues(call.context)
@@ -150,11 +156,15 @@ async def ask(
             if type(result.get("item")) is PayloadRef:
                 await _load_item(local.loader, result)
         return result
-    if call.given_key is not None:
-        result = await call.replicate_at(node, command, original)
-    else:
+    if call.given_key is None:
         call.on_undelivered = local.undelivered.requeue
-        result = await call.replicate(command)
+    if isinstance(command, DequeueFromSet) and command.key in store_of(node).lists:
+        result = await call.replicate_at(node, replace(command, names=()), original or command)
+        if result.get("reason") == UNKNOWN_LIST:
+            result = await call.replicate_at(node, command, original)
+    else:
+        result = await call.replicate_at(node, command, original)
+    if call.given_key is None:
         call.undo = partial(local.undelivered.requeue, result)
     for message in result.get("messages", ()):
         if type(message["payload"]) is PayloadRef:
@@ -163,8 +173,11 @@ async def ask(
     return result
 
 
-async def _read_ahead(call: Call[QueueMachine], command: Dequeue | Pop) -> None:
+async def _read_ahead(call: Call[QueueMachine], command: Take) -> None:
     loader = local_queues(call.context).loader
+    if isinstance(command, DequeueFromSet):
+        await loader.read_ahead_of_set(command.members, command.max)
+        return
     if isinstance(command, Dequeue):
         await loader.read_ahead(command.queue, command.max)
         return
@@ -215,9 +228,9 @@ async def _load_messages(call: Call[QueueMachine], result: DequeueResult) -> Non
     raise unreadable_error(unreadable[0], "The message is delayed, and the next request gets other messages.")
 
 
-def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
-    """Counts messages that this node delivers. `deliveries` has one number per message: 1 for a first delivery."""
+def count_deliveries(call: Call, deliveries: list[tuple[str, int]]) -> None:
+    """Counts messages that this node delivers. Each has its queue and its number, which is 1 for a first delivery."""
     metrics = call.context.metrics
     metrics.served.queue_pop += len(deliveries)
-    local_queues(call.context).deliveries.add(queue, len(deliveries))
-    metrics.queue_redelivered_total.add(sum(delivery > 1 for delivery in deliveries))
+    local_queues(call.context).deliveries.add([queue for queue, _ in deliveries])
+    metrics.queue_redelivered_total.add(sum([number > 1 for _, number in deliveries]))

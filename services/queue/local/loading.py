@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, islice
+from math import ceil
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.shielding import shield
@@ -19,11 +20,14 @@ from mufakat_server.services.base.api.errors import refused
 from ..replica import QueueReplica
 from ..replicated.limits import DELIVERY_BYTES_MAX
 from ..replicated.query_results import MessageResult
+from ..replicated.queue_sets import QueueSet
 from ..replicated.results import DeliveryResult
 
 #: Besides the messages that a request needs, it reads up to this many later messages and bytes of their queue.
 AHEAD_MAX = 256
 AHEAD_BYTES_MAX = 1 << 20
+#: A set with more ready queues does not read ahead. One read after the delivery is cheaper than one for each queue.
+AHEAD_QUEUES_MAX = 8
 #: Maximum length of the payloads that were read ahead, for all queues. The oldest are dropped first.
 CACHE_BYTES_MAX = 16 << 20
 #: The interval of `forget_removed`.
@@ -86,6 +90,13 @@ class PayloadLoader:
             task.add_done_callback(partial(self._on_read, queue))
         unreadable = await shield(task)
         return [message_id for message_id, _ in needed if message_id in unreadable]
+
+    async def read_ahead_of_set(self, members: QueueSet, count: int) -> None:
+        """Like `read_ahead`, for the next `count` messages of a set of queues."""
+        queues = self._node.machine.inner.turns.next_queues(members, 1 if members.is_strict else AHEAD_QUEUES_MAX + 1)
+        if len(queues) <= AHEAD_QUEUES_MAX:
+            for queue in queues[:count]:
+                await self.read_ahead(queue.name, ceil(count / len(queues)))
 
     async def load(self, listed: Sequence[Listed]) -> dict[int, bytes]:
         """Returns payloads by message id. Omits those that no node supplies. Raises Stopping."""

@@ -2,7 +2,8 @@
 
 Clients can create any number of queues, but the number of time series must stay limited. So only some queues get
 their own label, and the rest are summed up as `other`. A scrape request can list the queues that it wants labelled.
-By default the oldest queues are labelled, so that a new queue never takes the label away from an existing queue.
+By default the queues that had a message first are labelled, so that no queue takes the label away from another. A
+queue that never had a message, such as one in which Celery stores bindings, gets no label.
 The module `worst_queues` names the worst of the rest.
 """
 
@@ -44,17 +45,18 @@ class Deliveries:
         self._total = 0
         self._by_queue: dict[str, int] = {}
 
-    def add(self, queue: str, count: int) -> None:
-        self._total += count
-        if queue in self._by_queue:
-            self._by_queue[queue] += count
-        elif len(self._by_queue) < QUEUES_COUNTED_MAX and queue != OTHER_QUEUES:
-            self._by_queue[queue] = count
+    def add(self, queues: Iterable[str], count: int = 1) -> None:
+        """Counts `count` deliveries for each item of `queues`."""
+        for queue in queues:
+            self._total += count
+            if queue in self._by_queue:
+                self._by_queue[queue] += count
+            elif len(self._by_queue) < QUEUES_COUNTED_MAX and queue != OTHER_QUEUES:
+                self._by_queue[queue] = count
 
     def rows(self, named: Collection[str]) -> Iterator[tuple[str, int]]:
         """Yields `(queue, count)` for each queue in `named` (default: the first queues), and then for `other`."""
-        for queue in named:
-            self.add(queue, 0)
+        self.add(named, 0)
         left = self._total
         for queue in named or islice(self._by_queue, QUEUE_LABELS_MAX):
             if queue in self._by_queue:
@@ -99,16 +101,21 @@ class QueueMetrics:
 
 
 def unlabelled(store: QueueStore) -> list[Queue]:
-    """Returns the queues that are summed up as `other` if a scrape names no queue."""
-    queues = list(store.queues.values())
+    """Returns the queues that are summed up as `other` if a scrape names no queue. Omits those that have nothing to
+    report: queues that never had a message, and idle queues that have lost their label."""
+    queues = list(_used(store))
     return [queue for queue in queues[:QUEUE_LABELS_MAX] if queue.name == OTHER_QUEUES] + queues[QUEUE_LABELS_MAX:]
+
+
+def _used(store: QueueStore) -> Iterator[Queue]:
+    return (queue for queue in store.queues.values() if queue.counters.enqueued)
 
 
 def _labelled(store: QueueStore, is_full: bool) -> Iterator[str]:
     """At `queues_max`, the first queues may be replaced one after the other. Each would add new series to Prometheus,
     so a queue loses its label when it has been idle for half of `ROOM_IDLE_MS`."""
-    first, since_ms = islice(store.queues, QUEUE_LABELS_MAX), store.time_ms - ROOM_IDLE_MS // 2
-    return (name for name in first if not (is_full and store.idle.is_idle_since(name, since_ms)))
+    first, since_ms = islice(_used(store), QUEUE_LABELS_MAX), store.time_ms - ROOM_IDLE_MS // 2
+    return (each.name for each in first if not (is_full and store.idle.is_idle_since(each.name, since_ms)))
 
 
 def measure(
@@ -130,18 +137,18 @@ def measure(
         metrics.mufakat_queue_dead_lettered_total,
         metrics.mufakat_schedule_skipped_total,
         metrics.mufakat_queue_taken_total,
-        metrics.mufakat_queue_consumers,
     )
-    others = [*queries.totals(store), wait_lists.waiting]
+    others = [*queries.totals(store)]
     named = [each for each in named or _labelled(store, is_full) if each != OTHER_QUEUES]
     for name in named:
-        numbers = (*queries.counts(store, name), wait_lists.waiting_for(name))
-        for index, number in enumerate(numbers):
+        for index, number in enumerate(queries.counts(store, name)):
             others[index] -= number
             yield families[index], (name,), number
+        yield metrics.mufakat_queue_consumers, (name,), wait_lists.waiting_for(name)
         yield metrics.mufakat_queue_oldest_seconds, (name,), queries.oldest_ready_s(store, name, now_ms)
     for family, number in zip(families, others, strict=True):
         yield family, (OTHER_QUEUES,), number
+    yield metrics.mufakat_queue_consumers, (OTHER_QUEUES,), wait_lists.waiting_for_others(named)
     for name, seconds in _running_seconds(store, named, now_ms).items():
         yield metrics.mufakat_queue_oldest_running_seconds, (name,), seconds
 

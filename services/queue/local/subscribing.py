@@ -18,12 +18,11 @@ from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.base.api.call import Call
 
 from ..answers import Message, messages_of
-from ..replica import store_of
-from ..replicated import queries
-from ..replicated.commands import Ack, AckBatch, AckThen, Dequeue, Extend, Nack, Reject
+from ..replicated.commands import Ack, AckBatch, AckThen, Extend, Nack, Reject, Take
 from ..replicated.machine import QueueMachine
+from ..replicated.queue_sets import Source
 from ..replicated.results import DeliveryResult
-from .consuming import ask, consumer_args, wait_ready
+from .consuming import ask, dequeue_of, wait_ready
 from .parts import local_queues
 from .requeuing import Unacked
 
@@ -64,7 +63,7 @@ def unacked_of(call: Call[QueueMachine]) -> Unacked:
 
 
 async def subscribe(
-    call: Call[QueueMachine], queue: str, visibility_ms: int, consumer: str | None
+    call: Call[QueueMachine], source: Source, visibility_ms: int, consumer: str | None
 ) -> AsyncGenerator[list[Message], None]:
     """Yields batches of messages until the caller disconnects or cancels the subscription.
 
@@ -72,24 +71,23 @@ async def subscribe(
     """
     if call.given_key is not None:
         raise bad_request("A subscription does not accept an `idempotency_key`; each message has a receipt.")
-    node = call.node()
-    unacked = unacked_of(call)
-    while True:
-        credit = await call.wait_credit()
-        count = min(credit, await unacked.wait_for_space(), PUSH_BATCH_MAX)
-        with local_queues(call.context).wait_lists.waiter_in(queue) as waiter:
-            messages: list[DeliveryResult] = []
-            while not messages:
-                # A stale local read is safe: if this node applies a new message later, it wakes the waiter.
-                is_ready = node.machine.has_state and queries.has_ready(store_of(node), queue)
-                if not is_ready and not await wait_ready(call, waiter, inf):
-                    return
-                command = Dequeue(queue, count, visibility_ms, waits=True, **consumer_args(call, consumer))
-                messages = await _take(call, command, unacked)
-        yield messages_of(messages)
+    unacked, wait_lists = unacked_of(call), local_queues(call.context).wait_lists
+    with wait_lists.keeping(source):
+        while True:
+            credit = await call.wait_credit()
+            count = min(credit, await unacked.wait_for_space(), PUSH_BATCH_MAX)
+            with wait_lists.waiter_in(source) as waiter:
+                messages: list[DeliveryResult] = []
+                while not messages:
+                    # A stale local read is safe: if this node applies a new message later, it wakes the waiter.
+                    if not wait_lists.has_ready(source) and not await wait_ready(call, waiter, inf):
+                        return
+                    command = dequeue_of(call, source, count, visibility_ms, consumer, waits=True)
+                    messages = await _take(call, command, unacked)
+            yield messages_of(messages)
 
 
-async def _take(call: Call[QueueMachine], command: Dequeue, unacked: Unacked) -> list[DeliveryResult]:
+async def _take(call: Call[QueueMachine], command: Take, unacked: Unacked) -> list[DeliveryResult]:
     result = await ask(call, command)
     check(result)
     messages = result.get("messages", [])

@@ -1,165 +1,88 @@
-"""Wait lists of the consumers that wait at this node for a message.
+"""Wait lists of the consumers that wait at this node for a message, from one queue or from a set of queues.
 
 The lists are not replicated: if the node dies, its clients notice and retry.
 
-- A consumer joins the list before its first dequeue, so it cannot miss a message that becomes ready later.
-- Each ready message wakes the first consumer that is still asleep.
-- If a consumer is woken but leaves before it checks the queue, the next consumer is woken instead.
-- A wake-up is only a hint. If another consumer takes the message first, the woken consumer keeps its position.
-- While a queue has a ready message, at least one of its consumers is not blocked. So a consumer that fails after its
-  wake-up strands no message.
+- A consumer falls asleep only while none of its queues has a message for it.
+- For each ready message of a queue, one consumer is woken: the one that has waited longest, in any wait list.
+- A woken consumer has a *claim* on that queue until it leaves or falls asleep again. If the queue then has more
+  messages than claims, the next consumer is woken. So no message is stranded if a consumer fails after its wake-up,
+  or takes a message from another queue of its set.
+- A claim reserves nothing. If another consumer takes the message first, the woken consumer keeps its position.
 
 Only events wake a consumer: ready messages, an installed snapshot, and a stored response for its idempotency key. A
 disconnect cancels its task. So a waiting consumer costs no processor time.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from math import inf
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
-from mufakat_server.common.structures.sorted_set import SortedSet
+from mufakat_server.common.structures.prefix_table import PrefixTable
 from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.idempotency import stored_topic
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replica import store_of
-from ..replicated.events import ready_topic
+from ..replicated.events import READY_TOPIC
 from ..replicated.machine import QueueMachine
 from ..replicated.queries import deliverable
+from ..replicated.queue_sets import Source
+from .sleepers import ListsByQueue, Waiter, WaitList
 
 #: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000
-
-
-class Waiter:
-    __slots__ = ("_has_key_notice", "_wait_list", "number")
-
-    def __init__(self, wait_list: "WaitList", number: int) -> None:
-        self._wait_list = wait_list
-        #: Sequence number. A lower number is woken first.
-        self.number = number
-        self._has_key_notice = False
-
-    @property
-    def awake(self) -> bool:
-        """True if the consumer was woken and has not checked the queue yet."""
-        return self.number not in self._wait_list.asleep
-
-    @awake.setter
-    def awake(self, awake: bool) -> None:
-        if awake:
-            self._wait_list.asleep.discard(self.number)
-        elif self.awake:
-            self._wait_list.asleep.add(self.number)
-
-    def wake(self) -> None:
-        self.awake = True
-        self._unblock()
-
-    def notify_key(self, _: object = None) -> None:
-        """Tells the consumer that its idempotency key may have a response now. This uses up no message's wake-up."""
-        self._has_key_notice = True
-        self._unblock()
-
-    def take_key_notice(self) -> bool:
-        has_notice, self._has_key_notice = self._has_key_notice, False
-        return has_notice
-
-    def _unblock(self) -> None:
-        if (future := self._wait_list.blocked.pop(self.number, None)) is not None:
-            self._wait_list.waking.wake(future)
-
-    async def wait_woken(self, timeout_s: float) -> bool:
-        """Waits until this consumer is woken or a message is ready, then marks it as asleep again. Returns False on
-        timeout, and after `notify_key`."""
-        wait_list = self._wait_list
-        if not (self.awake or self._has_key_notice or wait_list.ready()):
-            future = wait_list.blocked[self.number] = asyncio.get_running_loop().create_future()
-            try:
-                async with asyncio.timeout(None if timeout_s == inf else timeout_s):
-                    await future
-            except TimeoutError:
-                pass
-            finally:
-                wait_list.blocked.pop(self.number, None)
-        woken, self.awake = self.awake or wait_list.ready() > 0, False
-        return woken
-
-
-class WaitList:
-    """The consumers that wait for one queue. They are woken in order of arrival."""
-
-    def __init__(self, node: Replica[QueueMachine], queue: str, waking: LoopBudget) -> None:
-        self._node, self._queue = node, queue
-        self.waking = waking
-        self.waiters: dict[int, Waiter] = {}
-        #: Sequence numbers of the sleeping consumers.
-        self.asleep: SortedSet[int] = SortedSet()
-        #: The futures of the sleeping consumers that wait. The other sleeping consumers are busy with a dequeue.
-        self.blocked: dict[int, asyncio.Future[None]] = {}
-        self._last_number = 0
-        self._unsubscribe = node.subscribe(ready_topic(queue), self.wake)
-
-    def ready(self) -> int:
-        """Returns the number of messages that a dequeue would find in this node's state."""
-        return deliverable(store_of(self._node), self._queue) if self._node.machine.has_state else 0
-
-    def wake(self, count: int) -> None:
-        """Wakes one consumer for each of `count` ready messages."""
-        for _ in range(count):
-            number = self.asleep.first()
-            if number is None:
-                return
-            self.waiters[number].wake()
-
-    def join(self) -> Waiter:
-        number = self._last_number = self._last_number + 1
-        waiter = self.waiters[number] = Waiter(self, number)
-        self.asleep.add(number)
-        return waiter
-
-    def leave(self, waiter: Waiter) -> None:
-        was_awake = waiter.awake
-        del self.waiters[waiter.number]
-        self.asleep.discard(waiter.number)
-        if was_awake or (0 < len(self.blocked) == len(self.waiters) and self.ready()):
-            self.wake(1)
-
-    def close(self) -> None:
-        self._unsubscribe()
-        # The function refers to this list. Without the cycle, the list is freed at once.
-        del self._unsubscribe
+#: Maximum number of names in the different lists of queues that are in use at one node. Each takes up to 500 bytes.
+LISTED_NAMES_MAX = 500_000
 
 
 class WaitLists:
     def __init__(self, node: Replica[QueueMachine]) -> None:
         self._node = node
+        node.subscribe(READY_TOPIC, self._wake_for)
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(UNAVAILABLE_TOPIC, self._wake_all)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         #: Spreads wake-ups over event loop iterations, because one log entry can wake 1,000 consumers.
         self._waking = LoopBudget(WAKEUP_BUDGET)
-        self._lists: dict[str, WaitList] = {}
+        #: The wait lists of single queues by name, and those of sets by `QueueSet.key`.
+        self._of_queues: dict[str | bytes, WaitList] = {}
+        self._of_sets: dict[str | bytes, WaitList] = {}
+        #: These two find the sets that include a queue.
+        self._of_prefixes: PrefixTable[WaitList] = PrefixTable()
+        self._of_lists = ListsByQueue()
+        #: Queue -> the number of claims on it.
+        self._claims: dict[str, int] = {}
+        self._last_number = 0
         #: Number of consumers in all wait lists.
         self.waiting = 0
+        self.listed_names = 0
 
     @contextmanager
-    def waiter_in(self, queue: str, key: str | None = None) -> Iterator[Waiter]:
-        """Keeps a waiter in the wait list of `queue` during the block. `key` is the request's idempotency key.
+    def keeping(self, source: Source) -> Iterator[None]:
+        """Keeps the wait list of `source` during the block, because creating it takes time for a long list."""
+        wait_list = self._open(source)
+        try:
+            yield
+        finally:
+            self._close(wait_list)
+
+    @contextmanager
+    def waiter_in(self, source: Source, key: str | None = None) -> Iterator[Waiter]:
+        """Keeps a waiter in the wait list of `source` during the block. `key` is the request's idempotency key.
         Raises ApiError 429 if too many wait."""
         if self.waiting >= WAITING_MAX:
             raise refused("quota", f"{WAITING_MAX} consumers are already waiting at this node; try another node.")
-        wait_list = self._lists.get(queue)
-        if wait_list is None:
-            wait_list = self._lists[queue] = WaitList(self._node, queue, self._waking)
-        waiter = wait_list.join()
-        if self._node.closed is not None:
-            # This consumer missed the wake-up when the node closed. Wake it now, so that it gets the error.
-            waiter.wake()
-        unsubscribe = None if key is None else self._node.subscribe(stored_topic(key), waiter.notify_key)
+        wait_list = self._open(source)
+        self._last_number += 1
+        waiter = wait_list.waiters[self._last_number] = Waiter(wait_list, self._last_number)
+        # If the node has closed, this consumer has missed that wake-up.
+        waiter.must_dequeue = self._node.closed is not None
+        unsubscribe = None
+        if key is not None:
+            unsubscribe = self._node.subscribe(stored_topic(key), lambda _: self._notify_key(waiter))
         self.waiting += 1
         try:
             yield waiter
@@ -167,23 +90,142 @@ class WaitLists:
             if unsubscribe is not None:
                 unsubscribe()
             self.waiting -= 1
-            wait_list.leave(waiter)
-            if not wait_list.waiters:
-                wait_list.close()
-                del self._lists[queue]
+            del wait_list.waiters[waiter.number]
+            self._close(wait_list)
+            if waiter.claim:
+                self._end_claim(waiter)
+
+    async def wait(self, waiter: Waiter, timeout_s: float) -> bool:
+        """Sleeps until a wake-up or the timeout, unless there is work already. Returns True if the consumer should
+        dequeue: a message is ready, or the dequeue will report that this node has failed."""
+        if not (waiter.must_dequeue or waiter.has_key_notice):
+            if self.has_ready(waiter.wait_list.source):
+                return True
+            await self._sleep(waiter, timeout_s)
+        must_dequeue, waiter.must_dequeue = waiter.must_dequeue, False
+        return must_dequeue or self.has_ready(waiter.wait_list.source)
+
+    def has_ready(self, source: Source) -> bool:
+        """Returns True if a dequeue would find a message in this node's state."""
+        return self._node.machine.has_state and self._node.machine.inner.has_ready(source)
 
     def waiting_for(self, queue: str) -> int:
-        wait_list = self._lists.get(queue)
-        return 0 if wait_list is None else len(wait_list.waiters)
+        """Returns the number of waiting consumers whose queue or set includes this queue."""
+        lists = (each for each in self._of_sets.values() if queue in each.places)
+        single = (self._of_queues[queue],) if queue in self._of_queues else ()
+        return sum(len(each.waiters) for each in (*single, *self._prefixes_of(queue), *lists))
+
+    def waiting_for_others(self, queues: Collection[str]) -> int:
+        """Returns the number of waiting consumers that a queue outside of `queues` could serve."""
+        known = set(queues)
+        lists = (each for each in self._of_sets.values() if each.places and known.issuperset(each.places))
+        single = (self._of_queues[name] for name in known if name in self._of_queues)
+        return self.waiting - sum(len(each.waiters) for each in (*single, *lists))
+
+    def _open(self, source: Source) -> WaitList:
+        table, key = (self._of_queues, source) if isinstance(source, str) else (self._of_sets, source.key)
+        wait_list = table.get(key)
+        if wait_list is None:
+            wait_list = table[key] = self._create(source)
+        wait_list.users += 1
+        return wait_list
+
+    def _create(self, source: Source) -> WaitList:
+        if isinstance(source, str):
+            return WaitList(source)
+        if self.listed_names + len(source.names) > LISTED_NAMES_MAX:
+            raise refused(
+                "quota",
+                f"The consumers at this node would list more than {LISTED_NAMES_MAX} queues "
+                "(`node_listed_queues_max`); use a `prefix`, or try another node.",
+            )
+        self.listed_names += len(source.names)
+        wait_list = WaitList(source, source.names)
+        if isinstance(source.key, str):
+            self._of_prefixes.put(source.key, wait_list)
+        return wait_list
+
+    def _close(self, wait_list: WaitList) -> None:
+        wait_list.users -= 1
+        if wait_list.users:
+            return
+        source = wait_list.source
+        if isinstance(source, str):
+            del self._of_queues[source]
+            return
+        del self._of_sets[source.key]
+        self.listed_names -= len(source.names)
+        self._of_lists.remove(wait_list)
+        if isinstance(source.key, str):
+            self._of_prefixes.remove(source.key)
+
+    async def _sleep(self, waiter: Waiter, timeout_s: float) -> None:
+        wait_list = waiter.wait_list
+        waiter.future = asyncio.get_running_loop().create_future()
+        wait_list.asleep.add(waiter.number)
+        try:
+            if wait_list.unplaced:
+                self._of_lists.place(wait_list, waiter.number)
+            future = waiter.future
+            if waiter.claim:
+                self._end_claim(waiter)
+            async with asyncio.timeout(None if timeout_s == inf else timeout_s):
+                await future
+        except TimeoutError:
+            pass
+        finally:
+            if waiter.future is not None:
+                waiter.future = None
+                wait_list.asleep.remove(waiter.number)
+
+    def _wake(self, waiter: Waiter) -> None:
+        if waiter.future is not None:
+            waiter.wait_list.asleep.remove(waiter.number)
+            self._waking.wake(waiter.future)
+            waiter.future = None
+
+    def _wake_for(self, name: str) -> None:
+        """Wakes consumers until each deliverable message of the queue has a claim, or none of them is asleep."""
+        if not (self._of_sets or name in self._of_queues) or not self._node.machine.has_state:
+            return
+        store = store_of(self._node)
+        for claims in range(self._claims.get(name, 0), deliverable(store, name)):
+            candidates = [self._of_queues.get(name)]
+            # A queue with too many messages in flight is skipped by a set. Its own consumers get an error.
+            if self._of_sets and claims < store.available(store.queues[name]):
+                candidates += (self._of_lists.first(name), *self._prefixes_of(name))
+            sleepers = [(number, each) for each in candidates if each and (number := each.asleep.first())]
+            if not sleepers:
+                return
+            number, wait_list = min(sleepers)
+            waiter = wait_list.waiters[number]
+            waiter.claim, self._claims[name] = name, claims + 1
+            self._wake(waiter)
+
+    def _prefixes_of(self, name: str) -> list[WaitList]:
+        return [] if name in store_of(self._node).dead_letter_queues else self._of_prefixes.matching(name)
+
+    def _end_claim(self, waiter: Waiter) -> None:
+        name, waiter.claim = waiter.claim, ""
+        if claims := self._claims.pop(name) - 1:
+            self._claims[name] = claims
+        self._wake_for(name)
+
+    def _notify_key(self, waiter: Waiter) -> None:
+        waiter.has_key_notice = True
+        self._wake(waiter)
+
+    def _waiters(self) -> Iterator[Waiter]:
+        for wait_list in (*self._of_queues.values(), *self._of_sets.values()):
+            yield from wait_list.waiters.values()
 
     def _on_restored(self, _: object) -> None:
         """A snapshot has no events, although it may bring ready messages and stored responses."""
-        for wait_list in self._lists.values():
-            wait_list.wake(wait_list.ready())
-            for waiter in wait_list.waiters.values():
-                waiter.notify_key()
+        for waiter in self._waiters():
+            self._notify_key(waiter)
 
     def _wake_all(self, _: object) -> None:
         """Wakes all consumers when the node closes or is unavailable, so that they retry and get the error."""
-        for wait_list in self._lists.values():
-            wait_list.wake(len(wait_list.waiters))
+        for waiter in self._waiters():
+            waiter.must_dequeue = True
+            self._wake(waiter)

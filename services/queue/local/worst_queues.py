@@ -146,7 +146,7 @@ def _measure(store: QueueStore, queue: Queue, before: Seen | None, seen: Seen) -
         oldest_s = queries.oldest_ready_s(store, name, now_ms)
     if queue.in_flight:
         running_s = queries.oldest_running_s(queue, now_ms) or 0
-    elif queries.has_ready(store, name):
+    elif queries.deliverable(store, name):
         # No consumer waits at any node, because it would get the message.
         unread = None if before is None else before.unread.get(name)
         if unread is None or unread[0] != counters.delivered:

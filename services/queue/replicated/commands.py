@@ -13,6 +13,7 @@ from mufakat_server.common.wire import Packed
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.subjects import numbered, public
 
+from .queue_sets import QueueSet, Source
 from .results import (
     AckBatchResult,
     CancelResult,
@@ -124,6 +125,30 @@ class Receive(Dequeue, frozen=True):
     SINCE = 8
 
 
+class DequeueFromSet(Command[DequeueResult], frozen=True):
+    """A `Dequeue` from a set of queues (`queue_sets`). The module `turns` chooses the queue of each message."""
+
+    OP = "deq_set"
+    DESCRIPTION = Description("queue.deq")
+    SINCE = 18
+    WAKES_RETRIES = True
+    #: The fields of a `QueueSet`. The log omits the names of a stored list.
+    key: str | bytes
+    names: Sequence[str] = ()
+    is_strict: bool = False
+    #: See `Dequeue`.
+    max: int = 1
+    visibility_ms: int = 0
+    waits: bool = False
+    consumer: str = ""
+    node: str = ""
+    several: bool = False
+
+    @property
+    def members(self) -> QueueSet:
+        return QueueSet(self.key, self.names, self.is_strict)
+
+
 class Pop(Command[DequeueResult], frozen=True):
     """Delivers one message and acknowledges it in the same step."""
 
@@ -133,6 +158,14 @@ class Pop(Command[DequeueResult], frozen=True):
     queue: str
     #: See `Dequeue.waits`.
     waits: bool = False
+
+
+#: The commands that deliver messages.
+Take = Dequeue | DequeueFromSet | Pop
+
+
+def source_of(command: Take) -> Source:
+    return command.members if isinstance(command, DequeueFromSet) else command.queue
 
 
 class Ack(Command[CommandResult], frozen=True):

@@ -1,4 +1,4 @@
-"""Applies the commands that deliver messages: `Dequeue`, `Receive` and `Pop`.
+"""Applies the commands that deliver messages: `Dequeue`, `DequeueFromSet`, `Receive` and `Pop`.
 
 `Receive` is a `Dequeue` with the rules of Amazon SQS. These are its differences:
 
@@ -17,18 +17,30 @@ from mufakat_server.services.base.replicated.versions import RUNNING_SINCE
 
 from . import life_cycle
 from .capacity import Capacity, too_many_in_flight
-from .commands import Dequeue, Pop, Receive
+from .commands import Dequeue, DequeueFromSet, Pop, Receive, Take
 from .limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
 from .messages import IN_FLIGHT, READY, SUSPECT_UNANSWERED, Consumer, Message
+from .queue_sets import QueueSet
 from .results import DeliveryResult, DequeueResult
 from .state import Queue
 from .store import QueueStore
+from .turns import Turns
+
+#: The reason in the result of a `DequeueFromSet` that has only the id of a list that is not stored.
+UNKNOWN_LIST = "unknown_list"
+
+#: This many names of a list count as one unit of work. After enough units, the node lets other tasks run.
+NAMES_PER_WORK = 8
+
+#: The message groups that are already in a batch and may add more messages to it (only with `several`).
+Groups = deque[tuple[Queue, str]]
 
 
 class Dequeuer:
-    def __init__(self, store: QueueStore, capacity: Capacity) -> None:
+    def __init__(self, store: QueueStore, capacity: Capacity, turns: Turns) -> None:
         self._store = store
         self._capacity = capacity
+        self._turns = turns
 
     def dequeue(self, context: ApplyContext, command: Dequeue) -> DequeueResult:
         """Applies a `Dequeue` or a `Receive`."""
@@ -43,19 +55,18 @@ class Dequeuer:
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
         messages: list[DeliveryResult] = []
-        #: The message groups that are already in this batch and may add more messages to it (only with `several`).
-        groups: deque[str] = deque()
+        groups: Groups = deque()
         size = 0
         for _ in range(min(command.max, free_slots)):
             if is_sqs:
-                taken = self._next_in(groups, queue) or life_cycle.take(store, queue)
+                taken = self._next_in(groups) or life_cycle.take(store, queue)
             else:
-                taken = life_cycle.take(store, queue) or self._next_in(groups, queue)
+                taken = life_cycle.take(store, queue) or self._next_in(groups)
             if taken is None:
                 break
             message_id, message = taken
             if command.several and message.group:
-                groups.append(message.group)
+                groups.append((queue, message.group))
             messages.append(self._deliver(queue, message_id, message, due_ms, consumer, command.wall_ms))
             if context.version >= RUNNING_SINCE:
                 queue.running[message_id] = context.time_ms
@@ -68,6 +79,52 @@ class Dequeuer:
         if is_sqs:
             return {"messages": messages, "received_ms": context.time_ms, "due_ms": due_ms}
         return {"messages": messages}
+
+    def dequeue_from_set(self, context: ApplyContext, command: DequeueFromSet) -> DequeueResult:
+        store = self._store
+        given = command.members
+        members = given if isinstance(given.key, str) else store.lists.use(given, context.time_ms)
+        if members is None:
+            return {"waiting": True, "reason": UNKNOWN_LIST}
+        context.spend(len(command.names) // NAMES_PER_WORK)
+        messages: list[DeliveryResult] = []
+        groups: Groups = deque()
+        size = 0
+        while len(messages) < command.max and size < DELIVERY_BYTES_MAX:
+            taken = self._take_turn(members) or self._next_with_slot(groups)
+            if taken is None:
+                break
+            message_id, message = taken
+            queue = store.queues[message.queue]
+            if command.several and message.group:
+                groups.append((queue, message.group))
+            due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
+            consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
+            messages.append(self._deliver(queue, message_id, message, due_ms, consumer, 0))
+            queue.running[message_id] = context.time_ms
+            size += message.content_bytes
+        context.spend(len(messages))
+        return {"messages": messages} if messages else nothing_for(command)
+
+    def _take_turn(self, members: QueueSet) -> tuple[int, Message] | None:
+        """Like `life_cycle.take`, for the next queue of the set. A queue also uses up its turn if it finds only
+        expired messages, so that a million of them do not delay the other queues."""
+        store = self._store
+        while (queue := self._turns.next_queue(members)) is not None:
+            queue.turn = store.last_turn = store.last_turn + 1
+            if taken := life_cycle.take(store, queue):
+                return taken
+            if store.expiry_budget <= 0:
+                break
+        return None
+
+    def _next_with_slot(self, groups: Groups) -> tuple[int, Message] | None:
+        """Like `_next_in`, but skips the queues that have no room for another message in flight."""
+        store = self._store
+        while (taken := self._next_in(groups)) is not None:
+            if len(store.queues[taken[1].queue].in_flight) < store.in_flight_max:
+                break
+        return taken
 
     def renew(
         self,
@@ -94,10 +151,12 @@ class Dequeuer:
         context.spend(len(current))
         return True
 
-    def _next_in(self, groups: deque[str], queue: Queue) -> tuple[int, Message] | None:
+    def _next_in(self, groups: Groups) -> tuple[int, Message] | None:
         """Returns the next message of one of these message groups, in round-robin order, or None."""
-        while groups and queue.groups is not None:
-            ready = queue.groups.ready_of(groups.popleft())
+        while groups:
+            queue, group = groups.popleft()
+            assert queue.groups is not None, "the queue has delivered a message of this group"
+            ready = queue.groups.ready_of(group)
             position = None if ready is None else ready.first_waiting()
             if position is None:
                 continue
@@ -168,7 +227,7 @@ def without_content(result: DeliveryResult) -> DeliveryResult:
     return kept
 
 
-def nothing_for(command: Dequeue | Pop) -> DequeueResult:
+def nothing_for(command: Take) -> DequeueResult:
     if command.waits:
         return {"waiting": True}
-    return {"messages": []} if isinstance(command, Dequeue) else {"ok": False, "reason": "empty"}
+    return {"ok": False, "reason": "empty"} if isinstance(command, Pop) else {"messages": []}

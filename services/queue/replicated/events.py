@@ -9,7 +9,5 @@ DATES_TOPIC = Topic[None]("queue.dates")
 DiskEvent = tuple[str, bool, int]
 DISK_TOPIC = Topic[DiskEvent]("queue.disk")
 
-
-def ready_topic(queue: str) -> Topic[int]:
-    """Returns the topic that reports how many messages of this queue have become ready."""
-    return Topic("queue:" + queue)
+#: The name of a queue that can deliver more messages than before.
+READY_TOPIC = Topic[str]("queue.ready")

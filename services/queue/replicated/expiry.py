@@ -53,7 +53,8 @@ def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
 
 def forget_idle(store: QueueStore, count_max: int | None) -> None:
     """Deletes up to `count_max` queues that have default settings and were empty for `IDLE_MS`. Keeps a queue that
-    is the `dead_letter_queue` of another queue."""
+    is the `dead_letter_queue` of another queue. Also forgets the lists of queues that are no longer used."""
+    store.lists.forget_idle(store.time_ms)
     plain = QueueSettings()
     before_ms = store.time_ms - IDLE_MS
     named = {queue.settings.dead_letter_queue for queue in store.queues.values()}

@@ -97,6 +97,14 @@ BYTES_PER_QUEUE_MAX = 1 << 40
 #: Maximum number of messages in a batch request or in a response.
 BATCH_MAX = 1_000
 
+#: Maximum number of names in the list of queues of a dequeue. A prefix has no such limit.
+QUEUES_PER_LIST_MAX = 20_000
+#: Maximum size of the stored lists of queues, and the bytes added for each list and name (measured: 330 and 57).
+LISTS_BYTES_MAX = 32 << 20
+LIST_OVERHEAD_BYTES, LISTED_NAME_OVERHEAD_BYTES = 1_000, 64
+#: A stored list is forgotten when no dequeue has used it for this long. The check runs every `FORGET_EVERY_MS`.
+LIST_IDLE_MS = 3_600_000
+
 #: No further message is added to a response once its payloads reach this size. The first message always fits.
 DELIVERY_BYTES_MAX = 4 << 20
 

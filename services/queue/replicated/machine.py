@@ -5,8 +5,8 @@ log. The only clock is cluster time, which the leader writes into each entry. Be
 that have passed by that time are processed, such as delays and visibility timeouts.
 
 The state does not record which consumers are long polling. On an empty queue, their dequeue returns
-`{"waiting": True}`. When messages become ready, an event on the topic `queue:<name>` makes each node wake its own
-consumers. The event contains the number of messages that became ready.
+`{"waiting": True}`. When messages become ready, an event with the name of their queue makes each node wake its own
+consumers.
 """
 
 from collections.abc import Iterable, Iterator
@@ -34,7 +34,7 @@ from ..schedules.apply import fire, schedule, unschedule
 from ..schedules.commands import Fire, Schedule, Unschedule
 from ..sweeps.apply import continue_sweep, start_sweep
 from ..sweeps.commands import ContinueSweep, StartSweep
-from . import commands, delays, expiry, life_cycle, snapshots, sweeps
+from . import commands, delays, expiry, life_cycle, queries, snapshots, sweeps
 from .arrivals import NewMessages
 from .capacity import Capacity, report_disk, total_usage
 from .dequeuing import Dequeuer, with_content, without_content
@@ -51,6 +51,7 @@ from .limits import (
 )
 from .messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message, new_message
 from .payloads import QueuePayloads
+from .queue_sets import Source
 from .results import (
     AckBatchResult,
     AckItemResult,
@@ -65,6 +66,7 @@ from .results import (
 )
 from .state import merged
 from .store import QueueStore
+from .turns import Turns
 
 SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
@@ -85,13 +87,16 @@ class QueueMachine:
         self.store = store
         self.payloads = QueuePayloads(store)
         self._capacity = capacity = self.CAPACITY(store, self.limits)
-        self._dequeuer = Dequeuer(store, capacity)
+        self.turns = Turns(store)
+        self._dequeuer = Dequeuer(store, capacity, self.turns)
+        store.in_flight_max = self.limits.in_force["in_flight_per_queue_max"]
         self._handlers = dict(
             (
                 commands.Enqueue.handled_by(self._enqueue),
                 commands.EnqueueBatch.handled_by(self._enqueue_batch),
                 commands.Dequeue.handled_by(self._dequeuer.dequeue),
                 commands.Receive.handled_by(self._dequeuer.dequeue),
+                commands.DequeueFromSet.handled_by(self._dequeuer.dequeue_from_set),
                 commands.Pop.handled_by(self._dequeuer.pop),
                 commands.Ack.handled_by(self._ack),
                 commands.AckBatch.handled_by(self._ack_batch),
@@ -138,12 +143,28 @@ class QueueMachine:
             self.store.activate_groups(context)
         if self.store.changed_queues:
             expiry.update_due_times(self.store)
+        if self.store.reopened:
+            self.store.announce_reopened(context)
         return result
+
+    def has_ready(self, source: Source) -> bool:
+        """Returns True if a dequeue would find a message."""
+        if isinstance(source, str):
+            return queries.deliverable(self.store, source) > 0
+        return self.turns.next_queue(source) is not None
+
+    def may_have_ready(self, source: Source, now_ms: int) -> bool:
+        """Like `has_ready`, but also returns True if any queue has an overdue timer, such as the end of a delay. The
+        next log entry handles overdue timers, which may make a message ready."""
+        due_ms = self.store.calendar.next_due_ms()
+        return self.has_ready(source) or (due_ms is not None and due_ms <= now_ms)
 
     def can_batch(self, command: Command) -> bool:
         """Returns True if the command is cheap enough to share a log entry with other commands."""
         if isinstance(command, commands.Dequeue):
             return command.max <= SHARED_DELIVERIES_MAX
+        if type(command) is commands.DequeueFromSet:
+            return command.max <= SHARED_DELIVERIES_MAX and not command.names
         return type(command) in SHORT
 
     def to_store(self, result: DequeueResult) -> DequeueResult:
@@ -184,6 +205,9 @@ class QueueMachine:
         store = self.store
         now_ms = store.time_ms = context.time_ms
         store.version = context.version
+        if store.in_flight_max != (in_flight_max := self.limits.in_force["in_flight_per_queue_max"]):
+            store.in_flight_max = in_flight_max
+            store.reopened.update(dict.fromkeys(store.queues))
         left = due_max = DUE_PER_ENTRY_MAX
         if context.version >= BOUNDED_SINCE:
             left = due_max = min(due_max, DUE_ALONE_MAX if command is None else DUE_BEFORE_COMMAND_MAX)
@@ -208,11 +232,15 @@ class QueueMachine:
             del store.garbage[-GARBAGE_PER_ENTRY:]
         if now_ms >= store.forget_at_ms:
             expiry.forget_idle(store, FORGOTTEN_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else None)
+        if store.reopened:
+            store.announce_reopened(context)
 
     def next_due_ms(self) -> int | None:
         """Returns the cluster time at which `advance` next has work. The result can be up to one second early."""
         store = self.store
         if store.dead_bytes and store.dead_bytes > self._capacity.dead_bytes_max:
+            return store.time_ms
+        if store.in_flight_max != self.limits.in_force["in_flight_per_queue_max"]:
             return store.time_ms
         messages_ms = store.calendar.next_due_ms()
         queues_ms = store.queue_calendar.next_due_ms() if store.queues_due else None
@@ -256,6 +284,9 @@ class QueueMachine:
             store.count_source(each.said.queue, 1)
         store.changed_queues = dict.fromkeys(store.queues.values())
         expiry.update_due_times(store)
+        for queue in store.queues.values():
+            if queue.ready:
+                store.offers.add(queue.name)
         self._use(store)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
@@ -461,7 +492,6 @@ class QueueMachine:
         if context.version >= MAKING_ROOM_SINCE:
             # A client that declares its queue is about to use it, even if it changes no setting.
             queue.empty_since_ms = context.time_ms
-        was_paused = queue.settings.paused
         changes = {
             field: value
             for field in queue.settings.__struct_fields__
@@ -470,6 +500,4 @@ class QueueMachine:
         if command.max_bytes is not None and context.version >= DISK_LIMIT_SINCE:
             changes["is_max_bytes_set"] = True
         self.store.set(queue, msgspec.structs.replace(queue.settings, **{**changes, "labels": labels}))
-        if was_paused and queue.ready > queue.held_up:
-            self.store.announce_ready(context, queue, queue.ready - queue.held_up)
         return {"ok": True}

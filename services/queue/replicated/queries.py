@@ -63,17 +63,6 @@ def deliverable(store: QueueStore, name: str) -> int:
     return 0 if queue is None or queue.settings.paused else queue.ready - queue.held_up
 
 
-def has_ready(store: QueueStore, name: str) -> bool:
-    return deliverable(store, name) > 0
-
-
-def may_have_ready(store: QueueStore, name: str, now_ms: int) -> bool:
-    """Returns True if this queue has a ready message. Also returns True if any queue has an overdue timer, such as
-    the end of a delay. The next log entry handles overdue timers, which may make a message ready."""
-    due_ms = store.calendar.next_due_ms()
-    return has_ready(store, name) or (due_ms is not None and due_ms <= now_ms)
-
-
 class Counts(NamedTuple):
     ready: int
     in_flight: int

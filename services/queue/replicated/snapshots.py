@@ -7,7 +7,8 @@ records are then produced lazily while the state machine keeps running.
 | record | content |
 |---|---|
 | `["group", next_id, next_receipt, time_ms]` | first record; `true` is appended while idle queues await deletion |
-| `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue, in order of creation |
+| `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue; its turn is appended unless it is 0 |
+| `["turn", last_turn]`, `["list", ...]` | only if a set of queues was used; see `turns` and `StoredLists.records` |
 | `["hashed", queue, offset, chunk]` | the hashed ids in the queue's deduplication window; see `CompactTable` |
 | `["dedup", queue, [[id, message id, start time]...]]` | the ids that are stored as text, oldest first |
 | `["running", queue, [id...], [time...]]` | the starts of the current deliveries, oldest first |
@@ -77,6 +78,8 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
     heads: list[list[Any]] = [["group", store.next_id, store.next_receipt, store.time_ms]]
     if store.has_more_idle:
         heads[0].append(True)
+    if store.last_turn:
+        heads.append(["turn", store.last_turn])
     orders: list[Order] = []
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
     running: list[tuple[str, list[int], list[int]]] = []
@@ -85,7 +88,7 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
         settings = _without_end([*msgspec.structs.astuple(queue.settings)], SETTINGS, _PLAIN)
         counters = _without_end([*msgspec.structs.astuple(queue.counters)], COUNTERS, _NO_COUNTERS)
         empty_since_ms = 0 if queue.bytes else queue.empty_since_ms
-        heads.append(["queue", queue.name, settings, counters, empty_since_ms])
+        heads.append(["queue", queue.name, settings, counters, empty_since_ms, *filter(None, [queue.turn])])
         if queue.dedup is not None:
             heads += (["hashed", queue.name, *item] for item in queue.dedup.window.hashed.snapshot())
             recent.append((queue.name, list(queue.dedup.window.texts)))
@@ -102,7 +105,9 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
         _running_records(running), _dedup_records(recent), rows, _order_records(orders, messages)
     )
     popped = _records_with_refs("popped", store.popped.table.copy())
-    rest: Iterator[Record] = chain(store.schedules.records(), store.moves.records(), scopes, popped)
+    rest: Iterator[Record] = chain(
+        store.schedules.records(), store.moves.records(), scopes, popped, store.lists.records()
+    )
     if any(each.deleted for each in store.sweeps.scopes.values()):
         return chain(heads, store.sweeps.records(), records, rest)
     return chain(heads, records, rest, store.sweeps.records())
@@ -213,10 +218,14 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 queue = store.queues[name] = Queue(name, counters=QueueCounters(*counters))
                 store.set(queue, _settings_of(settings))
                 if added:
-                    queue.empty_since_ms = added[0]
+                    queue.empty_since_ms, queue.turn, *_ = (*added, 0)
                 else:
                     queue.empty_since_ms = store.time_ms
                     stamped[name] = queue.settings.message_ttl_ms
+            case ["turn", last_turn]:
+                store.last_turn = last_turn
+            case ["list", *_]:
+                store.lists.restore(record)
             case ["messages", batch]:
                 restorer.restore_messages(_with_refs(batch), stamped)
             case ["popped", batch]:

@@ -21,7 +21,6 @@ from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE
 
 from ..moves.scope import MoveScope
 from .dedup import DedupIds
-from .events import ready_topic
 from .fifo import Fifo
 from .limits import (
     BYTES_DEFAULT,
@@ -197,15 +196,13 @@ class Queue:
     __slots__ = (
         "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dedup", "delayed", "due_ms", "empty_since_ms",
         "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "running", "settings",
-        "topic",
+        "turn",
     )  # fmt: skip
 
     def __init__(
         self, name: str, settings: QueueSettings | None = None, counters: QueueCounters | None = None
     ) -> None:
         self.name = name
-        #: The topic of the event that is emitted when messages become ready.
-        self.topic = ready_topic(name)
         self.settings = settings or PLAIN
         self.counters = counters or QueueCounters()
         #: One lane per priority that was used, highest priority first.
@@ -233,6 +230,8 @@ class Queue:
         self.due_ms = 0
         #: The time at which the queue became empty. Meaningless while it has messages.
         self.empty_since_ms = 0
+        #: The number of its last turn in a set of queues; see `turns`.
+        self.turn = 0
 
     def __len__(self) -> int:
         return self.ready + len(self.in_flight) + len(self.delayed) + len(self.dead)

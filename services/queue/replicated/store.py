@@ -22,6 +22,7 @@ from mufakat_server.services.base.replicated.versions import (
     BOUNDED_SINCE,
     HASHED_IDS_SINCE,
     REQUEUE_SINCE,
+    USE_ORDER_SINCE,
 )
 
 from ..moves.state import Moves
@@ -30,6 +31,7 @@ from ..sweeps.scope import NO_SCOPE
 from ..sweeps.state import Sweeps
 from .commands import Enqueue
 from .deadlines import DeadlineCalendar
+from .events import READY_TOPIC
 from .idle import IdleQueues
 from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
 from .message_table import MessageTable
@@ -45,13 +47,15 @@ from .messages import (
     Message,
     new_message,
 )
+from .offers import Offers
 from .popped import PoppedPayloads
+from .queue_sets import StoredLists
 from .state import Queue, QueueSettings, labels_bytes
 
 
 class QueueStore:
     def __init__(self) -> None:
-        #: By name, in order of creation.
+        #: By name, in order of creation. From `USE_ORDER_SINCE` on, its first message moves a queue to the end.
         self.queues: dict[str, Queue] = {}
         self.messages = MessageTable()
         self.popped = PoppedPayloads()
@@ -60,6 +64,16 @@ class QueueStore:
         self.moves = Moves()
         self.sweeps = Sweeps()
         self.idle = IdleQueues()
+        self.lists = StoredLists()
+        self.offers = Offers()
+        #: The number of the last turn of any queue; see `turns`.
+        self.last_turn = 0
+        #: Name -> the number of other queues that have it as their `dead_letter_queue`. Derived from the settings.
+        self.dead_letter_queues: dict[str, int] = {}
+        #: The limit `in_flight_per_queue_max` as of the last entry.
+        self.in_flight_max = 0
+        #: The queues that sets had to skip before this entry. They are announced after the command.
+        self.reopened: dict[str, None] = {}
         #: Sum of `Message.counted_bytes` over all messages.
         self.bytes = 0
         #: The part of `bytes` that large payloads take, whether this node has them in memory or on disk.
@@ -102,8 +116,8 @@ class QueueStore:
 
     @property
     def declared_bytes(self) -> int:
-        """The memory of all queues and their labels, without messages."""
-        return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes
+        """The memory of all queues, their labels and the stored lists, without messages."""
+        return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.lists.bytes
 
     def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
         """Adds a message to a queue and returns its id. Pass `message_id` for a message from another queue."""
@@ -121,7 +135,7 @@ class QueueStore:
         if message.details is not None:
             size += message.details.counted_bytes
         if not queue.bytes:
-            self.idle.discard(queue.name)
+            self._end_emptiness(context, queue)
         queue.bytes += size
         self.bytes += size
         queue.counters.enqueued += 1
@@ -134,7 +148,7 @@ class QueueStore:
                 # next entry drops it. Repeat the bug for older log versions, because all replicas must agree.
                 self.calendar.set(message_id, 0)
         if message.state == READY and (message.details is None or not message.details.group):
-            self.announce_ready(context, queue, 1)
+            self.announce_ready(context, queue)
         if message.details is not None:
             self._add_details(queue, message_id, message)
         return message_id
@@ -193,7 +207,7 @@ class QueueStore:
                 if message.state == READY and message.group:
                     self.changed_groups[queue, message.group] = None
         if size and not queue.bytes:
-            self.idle.discard(name)
+            self._end_emptiness(context, queue)
         queue.bytes += size
         self.bytes += size
         queue.counters.enqueued += len(ids)
@@ -203,8 +217,13 @@ class QueueStore:
             if message.due_ms or message.expires_ms:
                 self._set_deadlines(message_id, message)
         if ready:
-            self.announce_ready(context, queue, ready)
+            self.announce_ready(context, queue)
         return ids
+
+    def _end_emptiness(self, context: ApplyContext, queue: Queue) -> None:
+        self.idle.discard(queue.name)
+        if not queue.counters.enqueued and context.version >= USE_ORDER_SINCE:
+            self.queues[queue.name] = self.queues.pop(queue.name)
 
     def _set_deadlines(self, message_id: int, message: Message) -> None:
         deadline_ms = message.deadline_ms
@@ -225,9 +244,9 @@ class QueueStore:
             self.calendar.clear(message_id, deadline_ms)
         if old.due_ms > DATED_MS:
             self.dates.remove((old.due_ms - DATED_MS, message_id))
+        if old.state == IN_FLIGHT and new.state != IN_FLIGHT:
+            self._end_delivery(queue, message_id)
         queue.leave(message_id, old)
-        if new.state != IN_FLIGHT and message_id in queue.running:
-            del queue.running[message_id]
         self.messages.put(message_id, new)
         queue.enter(message_id, new)
         if new.details is not old.details:
@@ -262,9 +281,9 @@ class QueueStore:
             self.calendar.clear(message_id, deadline_ms)
         if message.due_ms > DATED_MS:
             self.dates.remove((message.due_ms - DATED_MS, message_id))
+        if message.state == IN_FLIGHT:
+            self._end_delivery(queue, message_id)
         was_in_order = queue.leave(message_id, message)
-        if message_id in queue.running:
-            del queue.running[message_id]
         self.messages.remove(message_id)
         if message.consumer is not None:
             self.consumers.remove_message(message.consumer)
@@ -286,6 +305,19 @@ class QueueStore:
         elif queue.settings.message_ttl_ms:
             self.changed_queues[queue] = None
         return was_in_order
+
+    def _end_delivery(self, queue: Queue, message_id: int) -> None:
+        """Call this while the message is still in flight."""
+        if message_id in queue.running:
+            del queue.running[message_id]
+        if queue.ready and len(queue.in_flight) == self.in_flight_max:
+            self.reopened[queue.name] = None
+
+    def available(self, queue: Queue) -> int:
+        """Returns the number of messages that the queue can deliver to a set. It may be negative."""
+        if queue.settings.paused:
+            return 0
+        return min(queue.ready - queue.held_up, self.in_flight_max - len(queue.in_flight))
 
     def remove(self, queue: Queue, message_id: int, message: Message) -> None:
         """Removes a message, and also its id from the lane."""
@@ -407,8 +439,8 @@ class QueueStore:
         and dropped in a log entry of its own.
         """
         old_max = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, self.expiry_budget)
-        #: Number of activated messages by queue.
-        ready: dict[Queue, int] = {}
+        #: The queues with an activated message (a dict as an ordered set).
+        ready: dict[Queue, None] = {}
         for queue, group in self.changed_groups:
             groups = queue.groups
             waiting = None if groups is None else groups.ready_of(group)
@@ -424,14 +456,14 @@ class QueueStore:
                 if not may_expire or not left or not self.is_expired(queue, message):
                     groups.set_active(waiting, position)
                     queue.activate(message_id, message)
-                    ready[queue] = ready.get(queue, 0) + 1
+                    ready[queue] = None
                     break
                 self.drop(queue, message_id, message)
                 queue.counters.expired += 1
                 left -= 1
         self.changed_groups.clear()
-        for queue, count in ready.items():
-            self.announce_ready(context, queue, count)
+        for queue in ready:
+            self.announce_ready(context, queue)
             if queue.settings.message_ttl_ms:
                 self.changed_queues[queue] = None
         if left < old_max:
@@ -441,12 +473,25 @@ class QueueStore:
     def announce(self, context: ApplyContext, queue: Queue, message: Message) -> None:
         """Wakes a consumer for a ready message. For a message in a group, `activate_groups` does that instead."""
         if not message.group:
-            self.announce_ready(context, queue, 1)
+            self.announce_ready(context, queue)
 
-    def announce_ready(self, context: ApplyContext, queue: Queue, count: int) -> None:
-        """Emits an event that wakes up to `count` consumers that wait at this node, unless the queue is paused."""
+    def announce_ready(self, context: ApplyContext, queue: Queue) -> None:
+        """Offers the queue to its sets, and wakes the consumers that wait at this node, unless the queue is paused.
+
+        Call this whenever `available` may have become positive. Otherwise a node that has built the line of a set
+        earlier would skip the queue, and the replicas would differ.
+        """
         if not queue.settings.paused:
-            context.events.append((queue.topic, count))
+            context.events.append((READY_TOPIC, queue.name))
+            if queue.name not in self.offers.names:
+                self.offers.add(queue.name)
+
+    def announce_reopened(self, context: ApplyContext) -> None:
+        for name in self.reopened:
+            queue = self.queues.get(name)
+            if queue is not None and queue.ready > queue.held_up:
+                self.announce_ready(context, queue)
+        self.reopened.clear()
 
     def restore(self, queue: Queue, message_id: int, message: Message) -> None:
         """Restores a message from a snapshot. The caller must update `queue.bytes` and `self.bytes`."""
@@ -466,16 +511,27 @@ class QueueStore:
             if self.idle.chosen:
                 self.forget(self.queues[self.idle.chosen.pop()])
             queue = self.queues[name] = Queue(name)
-            queue.empty_since_ms = self.time_ms
+            queue.empty_since_ms, queue.turn = self.time_ms, self.last_turn
             self.idle.update(queue)
         return queue
 
     def set(self, queue: Queue, settings: QueueSettings) -> None:
         self.label_bytes += labels_bytes(settings.labels) - labels_bytes(queue.settings.labels)
-        self.count_source(queue.settings.dead_letter_queue, -1)
-        self.count_source(settings.dead_letter_queue, 1)
+        if settings.dead_letter_queue != queue.settings.dead_letter_queue:
+            self._count_dead_letter_queue(queue, queue.settings.dead_letter_queue, -1)
+            self._count_dead_letter_queue(queue, settings.dead_letter_queue, 1)
+        if queue.settings.paused:
+            self.reopened[queue.name] = None
         queue.settings = settings
         self.changed_queues[queue] = None
+
+    def _count_dead_letter_queue(self, source: Queue, name: str, change: int) -> None:
+        self.count_source(name, change)
+        if name and name != source.name:
+            if count := self.dead_letter_queues.pop(name, 0) + change:
+                self.dead_letter_queues[name] = count
+            else:
+                self.reopened[name] = None
 
     def count_source(self, name: str, change: int) -> None:
         """Records that one more or one fewer schedule or queue sends to the queue `name`. "" means no queue."""
@@ -488,7 +544,8 @@ class QueueStore:
         assert not queue.bytes, queue.name
         del self.queues[queue.name]
         self.idle.discard(queue.name)
-        self.count_source(queue.settings.dead_letter_queue, -1)
+        self.offers.discard(queue.name)
+        self._count_dead_letter_queue(queue, queue.settings.dead_letter_queue, -1)
         self.label_bytes -= labels_bytes(queue.settings.labels)
         self.forget_recent_ids(queue)
         self.changed_queues.pop(queue, None)

@@ -43,9 +43,6 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
     chosen = (each for each in sorted(set(command.ids)) if each in queue.dead)
     ids = chosen if command.ids else queue.dead.after(command.after_id)
     moved, after_id, limit = 0, command.after_id, None
-    #: Number of requeued messages that are in no FIFO message group. This function wakes one consumer for each.
-    #: For messages in a group, the state machine wakes consumers later, when it finishes applying the log entry.
-    alone = 0
     skipped = 0
     for message_id in list(islice(takewhile(before_id.__gt__, ids), _most(context))):
         dead = store.messages[message_id]
@@ -64,11 +61,9 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
             details=store.redriven_details(context, queue, message_id, dead),
         )
         store.move(queue, message_id, dead, fresh)
-        alone += not fresh.group
+        store.announce(context, queue, fresh)
         moved, after_id = moved + 1, message_id
     context.spend(moved + skipped)
-    if alone:
-        store.announce_ready(context, queue, alone)
     result: SweepResult = {"ok": True, "moved": moved, "more": False, "before_id": before_id}
     if limit:
         return {**result, "limit": limit}
@@ -111,7 +106,7 @@ def delete(store: QueueStore, context: ApplyContext, command: Delete) -> SweepRe
         return {"ok": False, "reason": "in_flight", "in_flight": len(queue.in_flight)}
     result = _drop(store, context, queue, frozenset(ALL_STATES), before_id, command.after_id)
     if not result["more"]:
-        _end(store, context, queue)
+        _end(store, queue)
     return {**result, "deleted": True}
 
 
@@ -125,16 +120,13 @@ def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete) ->
     return {"ok": True, "purged": len(found), "more": more, "before_id": command.before_id, "after_id": after_id}
 
 
-def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
+def _end(store: QueueStore, queue: Queue) -> None:
     store.forget_recent_ids(queue)
     if not queue.bytes:
         store.forget(queue)
         return
-    was_paused = queue.settings.paused
     store.set(queue, QueueSettings())
     queue.counters = QueueCounters(enqueued=len(queue))
-    if was_paused and queue.ready > queue.held_up:
-        store.announce_ready(context, queue, queue.ready - queue.held_up)
 
 
 def _drop(

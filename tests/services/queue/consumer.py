@@ -11,7 +11,7 @@ from tests.services.queue.server import Queues
 
 
 class Consumer:
-    """A stream with one subscription to `q`, under the id 1."""
+    """A stream with one subscription to `q` or another source, under the id 1."""
 
     def __init__(self, socket: ClientWebSocketResponse) -> None:
         self._socket = socket
@@ -21,10 +21,10 @@ class Consumer:
         self._reading = asyncio.create_task(self._read(), name="read a stream")
 
     @classmethod
-    async def connect(cls, served: Queues, credit: int, **body: Any) -> "Consumer":
+    async def connect(cls, served: Queues, credit: int, source: Any = None, **body: Any) -> "Consumer":
         socket = await served.client.ws_connect("/stream")
         await socket.receive()
-        await socket.send_json([[1, "queue.consume", {"queue": "q", **body}, {"credit": credit}]])
+        await socket.send_json([[1, "queue.consume", {**(source or {"queue": "q"}), **body}, {"credit": credit}]])
         return cls(socket)
 
     async def ask(self, operation: str, body: Any) -> tuple[int, Any]:

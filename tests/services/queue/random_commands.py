@@ -4,6 +4,7 @@ import random
 from typing import Any
 
 from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 
 QUEUES = ("orders.fifo", "mail", "ünïcode")
 #: This queue receives only dead letters. The test may give it small limits, so it can be full.
@@ -71,6 +72,21 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
         states = rng.choice(((0, 1, 3), (0,), (1,), (2,), (3,)))
         return commands.Purge(any_queue, states)
     return commands.Delete(any_queue, rng.random() < 0.5)
+
+
+def random_set(rng: random.Random) -> QueueSet:
+    """Only the empty prefix, which the API rejects, covers several of these queues."""
+    if rng.random() < 0.4:
+        return QueueSet.of_prefix(rng.choice(("", "", "", "ma", FAILED, "none")))
+    names = rng.sample((*QUEUES, FAILED, "none"), rng.randint(1, 5))
+    return QueueSet.of_list(names, is_strict=rng.random() < 0.3)
+
+
+def random_set_dequeue(rng: random.Random) -> commands.DequeueFromSet:
+    count, visibility_ms = rng.choice((1, 1, 3, 7)), rng.choice((0, 500, 1500, 4000))
+    return commands.DequeueFromSet(
+        *random_set(rng), count, visibility_ms, False, *rng.choice(CONSUMERS), rng.random() < 0.5
+    )
 
 
 def random_dead_letter_settings(rng: random.Random) -> commands.Configure:

@@ -1,6 +1,5 @@
 """Reference model for `QueueMachine`. It scans one list of messages and has no heap, index or lazy deletion."""
 
-from collections import Counter
 from itertools import takewhile
 from typing import Any
 
@@ -17,8 +16,11 @@ class ReferenceQueues:
         self.became_ready = 0
         #: Settings of each existing queue.
         self.settings: dict[str, dict[str, int]] = {}
-        #: Number of messages announced to waiting consumers, by topic.
-        self.told: Counter[str] = Counter()
+        #: The queues that were announced to waiting consumers.
+        self.told: set[str] = set()
+        #: The number of each queue's last turn in a set, and the highest such number.
+        self.turns: dict[str, int] = {}
+        self.last_turn = 0
         #: Changed message groups, in order. The next message of each becomes deliverable at the end of the entry.
         self.moved: dict[tuple[str, str], None] = {}
         #: Open deduplication windows as (queue, `dedup_id`, message id, start time).
@@ -167,40 +169,62 @@ class ReferenceQueues:
         return {**told, "duplicates": duplicates} if duplicates else told
 
     def on_deq(self, now_ms: int, command: commands.Dequeue) -> dict[str, Any]:
-        out = []
-        groups = []
+        out, groups = [], []
         while len(out) < command.max:
-            message = self._next_in(now_ms, groups, command.queue) if command.OP == "receive" else None
-            message = message or self._next_ready(now_ms, command.queue)
-            message = message or self._next_in(now_ms, groups, command.queue)
+            message = self._next_in(now_ms, groups) if command.OP == "receive" else None
+            message = message or self._next_ready(now_ms, command.queue) or self._next_in(now_ms, groups)
             if message is None:
                 break
-            if command.several and message["group"]:
-                groups.append(message["group"])
-            self._note(message)
-            message.update(
-                state="in_flight",
-                in_line=False,
-                due=now_ms + (command.visibility_ms or self.settings[command.queue]["visibility_ms"]),
-                receipt=self.next_receipt,
-                deliveries=message["deliveries"] + 1,
-                consumer=(command.consumer, command.node) if command.consumer else None,
-            )
-            self.next_receipt += 1
+            out.append(self._deliver(now_ms, command, message, groups))
             if command.wall_ms and (message["deliveries"] == 1 or not message["first_ms"]):
                 message["first_ms"] = command.wall_ms
-            out.append(
-                {
-                    **({"headers": message["headers"]} if message["headers"] else {}),
-                    **({"suspect": True} if message["unanswered"] >= 2 else {}),
-                    "msg_id": str(message["id"]),
-                    "payload": message["payload"],
-                    "receipt": str(message["receipt"]),
-                    "delivery": message["deliveries"],
-                    "queue": message["queue"],
-                }
-            )
         return {"messages": out}
+
+    def on_deq_set(self, now_ms: int, command: commands.DequeueFromSet) -> dict[str, Any]:
+        out, groups = [], []
+        while len(out) < command.max:
+            message = self._next_of_set(now_ms, command) or self._next_in(now_ms, groups)
+            if message is None:
+                break
+            out.append(self._deliver(now_ms, command, message, groups))
+        return {"messages": out}
+
+    def _next_of_set(self, now_ms: int, command: commands.DequeueFromSet) -> dict[str, Any] | None:
+        failed = {
+            each["dead_letter_queue"] for name, each in self.settings.items() if each["dead_letter_queue"] != name
+        }
+        names = command.names or [
+            name for name in self.settings if name.startswith(command.key) and name not in failed
+        ]
+        for name in names if command.is_strict else sorted(names, key=lambda each: (self.turns.get(each, 0), each)):
+            if self._ready(name) and not self.settings[name]["paused"]:
+                self.turns[name] = self.last_turn = self.last_turn + 1
+                if message := self._next_ready(now_ms, name):
+                    return message
+        return None
+
+    def _deliver(self, now_ms: int, command: Any, message: dict[str, Any], groups: list[Any]) -> dict[str, Any]:
+        if command.several and message["group"]:
+            groups.append((message["queue"], message["group"]))
+        self._note(message)
+        message.update(
+            state="in_flight",
+            in_line=False,
+            due=now_ms + (command.visibility_ms or self.settings[message["queue"]]["visibility_ms"]),
+            receipt=self.next_receipt,
+            deliveries=message["deliveries"] + 1,
+            consumer=(command.consumer, command.node) if command.consumer else None,
+        )
+        self.next_receipt += 1
+        return {
+            **({"headers": message["headers"]} if message["headers"] else {}),
+            **({"suspect": True} if message["unanswered"] >= 2 else {}),
+            "msg_id": str(message["id"]),
+            "payload": message["payload"],
+            "receipt": str(message["receipt"]),
+            "delivery": message["deliveries"],
+            "queue": message["queue"],
+        }
 
     def on_receive(self, now_ms: int, command: commands.Receive) -> dict[str, Any]:
         answer = self.on_deq(now_ms, command)
@@ -287,14 +311,15 @@ class ReferenceQueues:
 
     def on_config(self, now_ms: int, command: commands.Configure) -> dict[str, Any]:
         settings = self._queue(command.queue)
-        was_paused = settings["paused"]
+        was_paused, failed = settings["paused"], settings["dead_letter_queue"]
         for name, before in settings.items():
             changed = getattr(command, name)
             settings[name] = before if changed is None else changed
         if command.dead_letter_queue:
             self._queue(command.dead_letter_queue)
         if was_paused:
-            self._tell(command.queue, len(self.ids(command.queue, "ready")))
+            self._tell(command.queue)
+        self._tell_prefixes(command.queue, failed)
         return {"ok": True}
 
     def on_purge(self, now_ms: int, command: commands.Purge) -> dict[str, Any]:
@@ -310,7 +335,9 @@ class ReferenceQueues:
             return {"ok": False, "reason": "in_flight", "in_flight": in_flight}
         purged = self.on_purge(now_ms, commands.Purge(command.queue, (0, 1, 2, 3)))
         self.recent = [each for each in self.recent if each[0] != command.queue]
-        return {"deleted": self.settings.pop(command.queue, None) is not None, **purged}
+        settings = self.settings.pop(command.queue, {})
+        self._tell_prefixes(command.queue, settings.get("dead_letter_queue", ""))
+        return {"deleted": bool(settings), **purged}
 
     def on_redrive(self, now_ms: int, command: commands.Redrive) -> dict[str, Any]:
         dead = [m for m in self.messages if m["queue"] == command.queue and m["state"] == "dead"]
@@ -380,11 +407,19 @@ class ReferenceQueues:
             "max_messages": 10_000_000,
             "max_bytes": 1 << 30,
         }
+        if name not in self.settings:
+            self.turns[name] = self.last_turn
         return self.settings.setdefault(name, plain)
 
-    def _tell(self, queue: str, count: int) -> None:
-        if count and not self.settings[queue]["paused"]:
-            self.told["queue:" + queue] += count
+    def _tell(self, queue: str) -> None:
+        if self._ready(queue) and not self.settings[queue]["paused"]:
+            self.told.add(queue)
+
+    def _tell_prefixes(self, source: str, failed: str) -> None:
+        """Announces the former `dead_letter_queue` of `source` if no other queue has it."""
+        sources = [name for name, each in self.settings.items() if each["dead_letter_queue"] == failed != name]
+        if failed != source and not sources:
+            self._tell(failed)
 
     def _next_ready(self, now_ms: int, queue: str) -> dict[str, Any] | None:
         for message in self._ready(queue):
@@ -395,10 +430,10 @@ class ReferenceQueues:
             self._drop(message)
         return None
 
-    def _next_in(self, now_ms: int, groups: list[str], queue: str) -> dict[str, Any] | None:
+    def _next_in(self, now_ms: int, groups: list[tuple[str, str]]) -> dict[str, Any] | None:
         """Returns the next message of one of `groups`, which are tried in round-robin order."""
         while groups:
-            waiting = self._waiting(queue, groups.pop(0))
+            waiting = self._waiting(*groups.pop(0))
             if waiting and not self._is_expired(now_ms, waiting[0]):
                 return waiting[0]
         return None
@@ -432,7 +467,7 @@ class ReferenceQueues:
     def _line_up(self, message: dict[str, Any]) -> None:
         self.became_ready += 1
         message.update(in_line=True, place=self.became_ready)
-        self._tell(message["queue"], 1)
+        self._tell(message["queue"])
 
     def _note(self, message: dict[str, Any]) -> None:
         if message["group"]:

@@ -14,6 +14,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
+from mufakat_server.services.queue.replicated.events import READY_TOPIC
 from mufakat_server.services.queue.replicated.limits import IDLE_MS
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, READY
@@ -258,7 +259,7 @@ class TestSweeps:
 
         held = queue.machine.store.queues["q"]
         assert (held.settings.paused, held.counters.enqueued, held.counters.purged) == (False, 1, 0)
-        assert queue.events[-1] == ("queue:q", 1)
+        assert queue.events[-1] == (READY_TOPIC, "q")
         assert queue(Pop("q"))["item"] == b"new"
 
 

@@ -7,10 +7,10 @@ from itertools import product
 
 from mufakat_server.common.structures import large_dict
 from mufakat_server.services.queue.replicated import commands, message_groups, queries, restoring
-from mufakat_server.services.queue.replicated.events import DATES_TOPIC
+from mufakat_server.services.queue.replicated.events import READY_TOPIC
 from mufakat_server.services.queue.replicated.messages import State
 from tests.services.queue.driver import Driver
-from tests.services.queue.random_commands import FAILED, QUEUES, note_deliveries, random_command
+from tests.services.queue.random_commands import FAILED, QUEUES, note_deliveries, random_command, random_set_dequeue
 from tests.services.queue.reference_model import ReferenceQueues
 from tests.tiers import seeds
 
@@ -72,8 +72,6 @@ def test_state_machine_matches_the_reference_model(seed, monkeypatch):
     real, twin = Driver(), ReferenceQueues()
     real.joins = seed % 2 == 1
     delivered: list[tuple[int, str]] = []
-    #: Number of messages announced to waiting consumers, by topic.
-    told: Counter[str] = Counter()
     for queue in QUEUES[: seed % 4]:
         configured = commands.Configure(queue, max_deliveries=2, dead_letter_queue=FAILED)
         assert real(configured) == twin.apply(real.time_ms, configured)
@@ -90,16 +88,14 @@ def test_state_machine_matches_the_reference_model(seed, monkeypatch):
                 twin.advance(real.time_ms)
             due_ms, told_ms = twin.next_due_ms(), real.machine.next_due_ms()
             assert told_ms == due_ms or due_ms - 1024 < told_ms < due_ms, "never late, at most 1 s early"
-        command = random_command(rng, delivered, twin.next_id)
+        command = random_set_dequeue(rng) if rng.random() < 0.08 else random_command(rng, delivered, twin.next_id)
         answer = real(command)
         note_deliveries(answer, delivered)
         answer.pop("after_id", None)
         assert answer == twin.apply(real.time_ms, command, real.context.part), (seed, step, command)
-        for topic, count in real.events:
-            if topic != DATES_TOPIC:
-                told[topic] += count
+        assert {name for topic, name in real.events if topic == READY_TOPIC} == twin.told, (seed, step, command)
         real.events.clear()
-        assert told == twin.told, (seed, step, command)
+        twin.told.clear()
         for state, limit in product(queries.STATES, (1, 7)) if step % 50 == 0 else ():
             assert real.all_pages(state, limit, queue=QUEUES[0]) == twin.shown(real.time_ms, QUEUES[0], state)
         if step % 10 == 0:
@@ -135,7 +131,8 @@ def digest(seed: int) -> str:
     for _ in range(1500):
         if rng.random() < 0.3:
             driver.advance(rng.choice((1, 500, 5000)))
-        answer = driver(random_command(rng, delivered, driver.machine.store.next_id))
+        next_id = driver.machine.store.next_id
+        answer = driver(random_set_dequeue(rng) if rng.random() < 0.08 else random_command(rng, delivered, next_id))
         note_deliveries(answer, delivered)
         hashed.update(repr(answer).encode())
     hashed.update(repr(driver.events).encode())

@@ -54,6 +54,21 @@ def test_only_queues_named_in_the_scrape_get_labels(crowded):
     assert found["queue_in_flight"] == {"queue 105": 1, "queue 1": 0, "no such": 0, OTHER_QUEUES: 0}
 
 
+def test_queue_without_a_first_message_gets_no_label_and_takes_none_away(queue):
+    """Celery declares two queues for each of its queues, and never sends to one of them."""
+    names = [f"queue {number}" for number in range(QUEUE_LABELS_MAX + 1)]
+    for name in names:
+        queue(Configure(f"bindings of {name}"))
+        queue(Configure(name))
+    assert [*measured(queue)["queue_depth"]] == [OTHER_QUEUES]
+
+    for name in reversed(names):
+        queue(Enqueue(name, b"1"))
+
+    assert [*measured(queue)["queue_depth"]] == [*reversed(names[1:]), OTHER_QUEUES]
+    assert measured(queue.restored()) == measured(queue)
+
+
 def test_queue_keeps_its_label_while_it_exists(crowded):
     """Clients choose the names, so the number of series has a limit. A newer queue gets a label when one is free."""
     before = measured(crowded)["queue_depth"]
@@ -109,8 +124,8 @@ def test_delivery_counters_never_decrease():
     before: list[dict[str, int]] = [{} for _ in scrapes]
 
     for number in range(QUEUES_COUNTED_MAX + 50):
-        deliveries.add(f"queue {number}", 2)
-        deliveries.add("late", number > 500)
+        deliveries.add([f"queue {number}"], 2)
+        deliveries.add(["late"], number > 500)
         for place, named in enumerate(scrapes):
             told = dict(deliveries.rows(named))
             assert all(told[queue] >= count for queue, count in before[place].items())

@@ -1,104 +1,154 @@
 """Tests `WaitLists`, a node's wait lists of consumers. `test_waiting_consumers` covers waiting over HTTP."""
 
 import asyncio
-from collections.abc import Iterator
-from contextlib import ExitStack
+from math import inf
 
 import pytest
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.services.queue.local.waiting import WaitLists
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.queue.local import waiting
+from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
+from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.services.queue.server import LoneNode
 
-
-@pytest.fixture
-def node() -> LoneNode:
-    return LoneNode()
+AB, AC, PREFIX = QueueSet.of_list(["a", "b"]), QueueSet.of_list(["a", "c"]), QueueSet.of_prefix("a")
 
 
-@pytest.fixture
-def lists(node: LoneNode) -> WaitLists:
-    return WaitLists(node)
+class Room:
+    """Consumers that wait at one node. A woken consumer does nothing until the test tells it to."""
 
+    def __init__(self):
+        self.node = LoneNode()
+        self.node.log.apply(RaiseVersion(KNOWN))
+        self.lists = waiting.WaitLists(self.node)
+        #: Waiter -> its place in the wait list, and its latest sleep.
+        self.places, self.sleeps = {}, {}
 
-async def test_wake_up_cost_is_independent_of_awake_consumers(node, lists):
-    """One entry announces 2,000 messages with one event each, and no consumer runs between the events."""
-    with ExitStack() as stack:
-        tickets = [stack.enter_context(lists.waiter_in("q")) for _ in range(2_000)]
-        line = lists._lists["q"]
-        line.waiters = CountedTickets(line.waiters)
+    async def join(self, source):
+        place = self.lists.waiter_in(source)
+        waiter = place.__enter__()
+        self.places[waiter] = place
+        await self.sleep(waiter)
+        return waiter
 
-        for _ in tickets:
-            node.tell("queue:q", 1)
-
-        assert all(ticket.awake for ticket in tickets)
-        assert line.waiters.looked_at <= len(tickets)
-
-
-class CountedTickets(dict):
-    """A ticket dict for a wait list that counts the accesses to its items."""
-
-    looked_at = 0
-
-    def __getitem__(self, number: int):
-        self.looked_at += 1
-        return super().__getitem__(number)
-
-    def __iter__(self) -> Iterator[int]:
-        for each in super().__iter__():
-            self.looked_at += 1
-            yield each
-
-
-async def test_consumer_that_sleeps_again_keeps_its_position(node, lists):
-    with lists.waiter_in("q") as first, lists.waiter_in("q") as second:
-        node.tell("queue:q", 2)
-        second.awake = False
-        first.awake = False
-        node.tell("queue:q", 1)
-
-        assert (first.awake, second.awake) == (True, False)
-
-
-async def test_woken_consumer_that_leaves_wakes_the_next(node, lists):
-    """A wake-up must not be lost when its client disconnects."""
-    with ExitStack() as leaves, lists.waiter_in("another"):
-        leaves.enter_context(lists.waiter_in("q"))
-        with lists.waiter_in("q") as stays:
-            node.tell("queue:q", 1)
-            leaves.close()
-
-            assert stays.awake
-    assert (lists.waiting, lists._lists) == (0, {})
-
-
-async def test_a_wake_up_before_the_wait_is_not_lost(node, lists):
-    """A consumer tries to dequeue between joining the wait list and sleeping. A message can arrive in that gap."""
-    with lists.waiter_in("q") as ticket:
-        node.tell("queue:q", 1)
-
-        assert await ticket.wait_woken(0.0)
-        assert not await ticket.wait_woken(0.0)
-
-
-async def test_cancellation_wins_over_a_simultaneous_wake_up(node, lists):
-    """A subscription must stop when its client cancels it."""
-    with lists.waiter_in("q") as ticket:
-        sleeping = asyncio.create_task(ticket.wait_woken(60))
+    async def sleep(self, waiter):
+        self.sleeps[waiter] = asyncio.create_task(self.lists.wait(waiter, inf))
         await asyncio.sleep(0)
 
-        node.tell("queue:q", 1)
-        sleeping.cancel()
+    async def leave(self, waiter):
+        self.sleeps[waiter].cancel()
+        await asyncio.wait([self.sleeps[waiter]])
+        self.places.pop(waiter).__exit__(None, None, None)
 
-        with pytest.raises(asyncio.CancelledError):
-            await sleeping
+    async def send(self, *queues):
+        for queue in queues:
+            self.node.log.apply(Enqueue(queue, b"1"))
+        await asyncio.sleep(0)
+
+    def awake(self):
+        return [waiter for waiter in self.places if waiter.future is None]
 
 
-async def test_too_many_waiting_consumers_are_rejected(lists, monkeypatch):
-    monkeypatch.setattr("mufakat_server.services.queue.local.waiting.WAITING_MAX", 1)
+@pytest.fixture
+async def room():
+    room = Room()
+    yield room
+    for waiter in [*room.places]:
+        await room.leave(waiter)
+    assert (room.lists.waiting, room.lists.listed_names) == (0, 0)
 
-    with lists.waiter_in("q"), pytest.raises(ApiError) as refused, lists.waiter_in("q"):
-        pass
+
+async def test_each_message_wakes_the_consumer_that_has_waited_longest_in_any_list(room):
+    waiters = [await room.join(source) for source in (AC, "a", PREFIX, AB, "a", AC, AB)]
+
+    for count in range(1, len(waiters) + 1):
+        await room.send("a")
+
+        assert room.awake() == waiters[:count]
+
+
+@pytest.mark.parametrize("source", ["a", AB, PREFIX])
+async def test_consumer_that_sleeps_again_keeps_its_position(room, source):
+    first, second = await room.join(source), await room.join(source)
+    await room.send("a", "a")
+    room.node.log.apply(Pop("a"))
+    room.node.log.apply(Pop("a"))
+    await room.sleep(second)
+    await room.sleep(first)
+
+    await room.send("a")
+
+    assert room.awake() == [first]
+
+
+async def test_woken_consumer_that_leaves_wakes_the_next(room):
+    """A wake-up must not be lost when its client disconnects."""
+    leaves, stays = await room.join("a"), await room.join(PREFIX)
+    await room.send("a")
+
+    await room.leave(leaves)
+
+    assert room.awake() == [stays]
+
+
+async def test_consumer_that_takes_from_another_queue_passes_its_wake_up_on(room):
+    of_set, of_queue = await room.join(AB), await room.join("a")
+    await room.send("a", "b")
+
+    room.node.log.apply(Pop("b"))
+    await room.leave(of_set)
+
+    assert room.awake() == [of_queue]
+
+
+async def test_consumer_that_has_taken_its_message_wakes_nobody(room):
+    first, *_ = [await room.join("a") for _ in range(3)]
+    await room.send("a", "a")
+
+    room.node.log.apply(Pop("a"))
+    await room.leave(first)
+
+    assert len(room.awake()) == 1
+
+
+async def test_message_that_arrives_before_the_sleep_is_not_missed(room):
+    """A consumer tries to dequeue between joining the wait list and sleeping. A message can arrive in that gap."""
+    with room.lists.waiter_in("a") as waiter:
+        await room.send("a")
+
+        assert await room.lists.wait(waiter, inf)
+
+
+async def test_cancellation_wins_over_a_simultaneous_wake_up(room):
+    """A subscription must stop when its client cancels it."""
+    sleeping = room.sleeps[await room.join("a")]
+
+    room.node.log.apply(Enqueue("a", b"1"))
+    sleeping.cancel()
+
+    with pytest.raises(asyncio.CancelledError):
+        await sleeping
+
+
+async def test_consumer_of_a_set_counts_for_each_of_its_queues(room):
+    room.node.log.apply(Configure("b", dead_letter_queue="a:failed"))
+    for source in (AB, AB, AC, PREFIX, "a", "d"):
+        await room.join(source)
+
+    counts = {name: room.lists.waiting_for(name) for name in ("a", "b", "c", "a:new", "a:failed", "e")}
+
+    assert counts == {"a": 5, "b": 2, "c": 1, "a:new": 1, "a:failed": 0, "e": 0}
+    assert room.lists.waiting_for_others(["a", "b"]) == 3
+
+
+@pytest.mark.parametrize(("limit", "value"), [("WAITING_MAX", 2), ("LISTED_NAMES_MAX", 3)])
+async def test_too_many_consumers_or_listed_queues_are_rejected(room, monkeypatch, limit, value):
+    monkeypatch.setattr(waiting, limit, value)
+    await room.join(AB)
+    await room.join(AB)
+
+    with pytest.raises(ApiError) as refused:
+        await room.join(AC)
 
     assert (refused.value.status, refused.value.reason) == (429, "quota")
-    assert lists.waiting == 0

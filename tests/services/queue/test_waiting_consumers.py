@@ -67,8 +67,11 @@ async def test_consumer_that_loses_the_race_keeps_waiting(served):
     (consumer,) = await waiting_consumers(served, 1)
     asked = len(served.node.applied)
 
+    served.node.open.clear()
     served.node.apply(encode_command(Enqueue("q", b'"first"')))
+    await eventually(lambda: served.node.proposed == 1)
     rival = served.node.apply(encode_command(Dequeue("q")))
+    served.node.open.set()
     await eventually(lambda: len(served.node.applied) == asked + 3)
     await served.ok("push", {"queue": "q", "payload": "second"})
 

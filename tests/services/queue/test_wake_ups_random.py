@@ -4,10 +4,9 @@ import asyncio
 from contextlib import nullcontext
 from random import Random
 
-import pytest
-
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
+from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.queue.local.consuming import consume
 from mufakat_server.services.queue.replica import store_of
 from mufakat_server.services.queue.replicated import queries
@@ -16,6 +15,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Cancel,
     Configure,
     Dequeue,
+    DequeueFromSet,
     Enqueue,
     Nack,
     Pop,
@@ -24,13 +24,28 @@ from mufakat_server.services.queue.replicated.commands import (
     Reject,
 )
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.services.calls import FakeCall
 from tests.services.queue.server import queues
+from tests.tiers import seeds
 
-QUEUES = ("a", "b")
+QUEUES = ("a", "ab", "b")
+SETS = (
+    QueueSet.of_prefix("a"),
+    QueueSet.of_prefix("b"),
+    QueueSet.of_list(("a", "b")),
+    QueueSet.of_list(("ab", "b")),
+    QueueSet.of_list(("b", "a", "ab"), is_strict=True),
+)
 ROUNDS = 50
 #: A chain of wake-ups needs a few iterations of the event loop for each consumer.
 ITERATIONS_MAX = 500
+
+
+def members_of(command):
+    if isinstance(command, DequeueFromSet):
+        return command.names or [name for name in QUEUES if name.startswith(command.key)]
+    return [command.queue]
 
 
 class History:
@@ -55,9 +70,10 @@ class History:
 
     def join(self):
         random = self.random
-        queue, kind = random.choice(QUEUES), random.choice([Dequeue, Dequeue, Pop])
-        key = random.choice([None, f"{kind.OP} {queue} {len(self.consumers) // 4}"])
-        call, command = FakeCall(key, self.served.host, "queue"), kind(queue, waits=True)
+        queue, kind = random.choice(QUEUES), random.choice([Dequeue, Pop, DequeueFromSet, DequeueFromSet])
+        command = kind(*random.choice(SETS), waits=True) if kind is DequeueFromSet else kind(queue, waits=True)
+        key = random.choice([None, f"{fingerprint(command).hex()} {len(self.consumers) // 4}"])
+        call = FakeCall(key, self.served.host, "queue")
         self.consumers[asyncio.create_task(consume(call, command, 3_600))] = call, command
 
     def leave(self):
@@ -73,7 +89,7 @@ class History:
         keyed = [self.consumers[task] for task in self.waiting() if self.consumers[task][0].given_key]
         if keyed:
             call, command = self.random.choice(keyed)
-            self.node.apply(encode_command(Enqueue(command.queue, b"1")))
+            self.node.apply(encode_command(Enqueue(members_of(command)[0], b"1")))
             self.node.apply(encode_command(command, idempotency_key=call.given_key, fingerprint=fingerprint(command)))
             self.woken_by_keys += call.has_known_key()
 
@@ -88,11 +104,15 @@ class History:
             Nack(message_id),
             Reject(message_id),
             Cancel((random.randint(1, store_of(self.node).next_id),)),
-            Configure(queue, paused=random.random() < 0.3, dead_letter_queue="b" if queue == "a" else None),
+            Configure(queue, paused=random.random() < 0.3),
+            Configure("a", dead_letter_queue=random.choice(["b", "ab", ""])),
+            SetLimits((("in_flight_per_queue_max", random.choice([1, 2, 1_000])),)),
             Redrive(queue),
             Purge(queue, (READY, IN_FLIGHT)),
         ]
         self.node.apply(encode_command(random.choice(commands)))
+        if (due_ms := self.node.machine.next_due_ms()) is not None and due_ms <= self.node.log.time_ms:
+            self.node.log.advance(0)
 
     def pass_time(self):
         self.node.log.advance(self.random.choice([1, 1_000, 40_000]))
@@ -103,8 +123,17 @@ class History:
         return [
             command
             for call, command in waiting
-            if not call.gone and (queries.has_ready(store_of(self.node), command.queue) or call.has_known_key())
+            if not call.gone and (self.has_message(command) or call.has_known_key())
         ]
+
+    def has_message(self, command):
+        store = store_of(self.node)
+        names = [name for name in members_of(command) if queries.deliverable(store, name)]
+        if not isinstance(command, DequeueFromSet):
+            return bool(names)
+        failed = () if command.names else [each.settings.dead_letter_queue for each in store.queues.values()]
+        limit = self.node.machine.limits.in_force["in_flight_per_queue_max"]
+        return any(name not in failed and len(store.queues[name].in_flight) < limit for name in names)
 
     async def settle(self):
         """Lets the consumers run, and returns those that remain stranded."""
@@ -123,8 +152,7 @@ class History:
             await asyncio.sleep(0)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(12))
+@seeds(12, nightly=200)
 async def test_no_consumer_waits_for_a_result_that_is_there(seed):
     async with queues() as served:
         history = History(served.upgrade(), Random(seed))
@@ -140,4 +168,4 @@ async def test_no_consumer_waits_for_a_result_that_is_there(seed):
     assert stranded == []
     assert history.woken_by_keys > 0
     assert {type(each) for each in results} <= {dict, NoLeader, asyncio.CancelledError}
-    assert served.wait_lists.waiting == 0
+    assert (served.wait_lists.waiting, served.wait_lists.listed_names) == (0, 0)

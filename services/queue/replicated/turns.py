@@ -1,0 +1,140 @@
+"""Finds the queue of a set that delivers next.
+
+Each delivery from a set gives its queue the next *turn* number, which is replicated. Of the queues that can deliver,
+the one with the lowest number goes first, and names decide a tie. A new queue gets the latest number. So while a
+queue waits, no other queue of its set delivers twice, whichever requests and nodes ask. In a strict list, the
+position replaces the number.
+
+The answer depends only on replicated state. The *lines* in this module just avoid a search of all members. Each node
+builds the line of a set when it needs it, also for reads, and may discard it at any time.
+
+A line is updated only at its front, where the next queue is chosen. A queue that cannot deliver leaves the line
+there, and returns when the store offers it again (`offers`). So empty or paused queues and unused lines are free.
+"""
+
+from collections import OrderedDict
+from heapq import heappop, heappush, heapreplace
+
+from mufakat_server.common.structures.prefix_table import PrefixTable
+
+from .queue_sets import QueueSet
+from .state import Queue
+from .store import QueueStore
+
+#: Maximum total size of the lines, in names. A name takes up to 300 bytes, and an empty line as much as four names.
+LINED_NAMES_MAX = 200_000
+LINE_OVERHEAD_NAMES = 4
+
+
+class Line:
+    """The queues of one set that may be able to deliver."""
+
+    __slots__ = ("heap", "members", "names", "positions")
+
+    def __init__(self, members: QueueSet) -> None:
+        self.members = members
+        #: Pairs of `(rank, name)`. The rank is a position, or a turn number that may be out of date and too low.
+        self.heap: list[tuple[int, str]] = []
+        #: The names in `heap`.
+        self.names: set[str] = set()
+        self.positions = {name: index for index, name in enumerate(members.names)} if members.is_strict else None
+
+    def rank_of(self, queue: Queue) -> int:
+        return queue.turn if self.positions is None else self.positions[queue.name]
+
+
+class Turns:
+    def __init__(self, store: QueueStore) -> None:
+        self._store = store
+        #: By `QueueSet.key`, least recently used first.
+        self._lines: OrderedDict[str | bytes, Line] = OrderedDict()
+        self._prefixes: PrefixTable[Line] = PrefixTable()
+        #: Name -> the lines of the lists that have this name, but not in their heap.
+        self._absent: dict[str, set[Line]] = {}
+        self._size = 0
+
+    def next_queue(self, members: QueueSet) -> Queue | None:
+        """Returns the queue that delivers next, or None if no queue of the set can deliver."""
+        return self._front(self._line_of(members))
+
+    def next_queues(self, members: QueueSet, count: int) -> list[Queue]:
+        """Returns up to `count` queues that can deliver, in their order."""
+        line, queues = self._line_of(members), list[Queue]()
+        while len(queues) < count and (queue := self._front(line)) is not None:
+            heappop(line.heap)
+            queues.append(queue)
+        for queue in queues:
+            heappush(line.heap, (line.rank_of(queue), queue.name))
+        return queues
+
+    def _front(self, line: Line) -> Queue | None:
+        store, heap, is_prefix = self._store, line.heap, not line.members.names
+        while heap:
+            rank, name = heap[0]
+            queue = store.queues.get(name)
+            if queue is None or store.available(queue) <= 0 or (is_prefix and name in store.dead_letter_queues):
+                heappop(heap)
+                line.names.remove(name)
+                self._size -= 1
+                self._await_offer(line, name)
+            elif line.positions is None and rank != queue.turn:
+                heapreplace(heap, (queue.turn, name))
+            else:
+                return queue
+        return None
+
+    def _await_offer(self, line: Line, name: str) -> None:
+        self._store.offers.discard(name)
+        if line.members.names:
+            self._absent.setdefault(name, set()).add(line)
+
+    def _enter(self, line: Line, name: str) -> None:
+        if name not in line.names:
+            line.names.add(name)
+            self._size += 1
+            heappush(line.heap, (line.rank_of(self._store.queues[name]), name))
+
+    def _line_of(self, members: QueueSet) -> Line:
+        if self._store.offers.new:
+            self._take_offers()
+        line = self._lines.get(members.key)
+        if line is None:
+            line = self._build(members)
+        self._lines.move_to_end(members.key)
+        while self._size > LINED_NAMES_MAX and len(self._lines) > 1:
+            self._discard_oldest()
+        return line
+
+    def _take_offers(self) -> None:
+        offers = self._store.offers
+        new, offers.new = offers.new, set()
+        for name in new:
+            for line in (*self._prefixes.matching(name), *self._absent.pop(name, ())):
+                self._enter(line, name)
+
+    def _build(self, members: QueueSet) -> Line:
+        store = self._store
+        line = self._lines[members.key] = Line(members)
+        self._size += LINE_OVERHEAD_NAMES + len(members.names)
+        if isinstance(members.key, str):
+            self._prefixes.put(members.key, line)
+            for name in store.offers.ordered.begins_with(members.key):
+                self._enter(line, name)
+        for name in members.names:
+            # A list may name a `dead_letter_queue`, whose offer a prefix has discarded.
+            if name in store.queues and store.queues[name].ready:
+                self._enter(line, name)
+            else:
+                self._await_offer(line, name)
+        return line
+
+    def _discard_oldest(self) -> None:
+        key, line = self._lines.popitem(last=False)
+        self._size -= LINE_OVERHEAD_NAMES + len(line.members.names) + len(line.names)
+        if isinstance(key, str):
+            self._prefixes.remove(key)
+        for name in line.members.names:
+            if name not in line.names:
+                self._absent[name].remove(line)
+                if not self._absent[name]:
+                    del self._absent[name]
