@@ -87,6 +87,8 @@ def test_only_a_task_for_an_exchange_needs_a_lookup(url, name, monkeypatch):
         app.conf.task_default_queue = name
         app.send_task("declares the queue")
         monkeypatch.setattr(Calls, "ask", recording)
+        # Earlier tests may have made the shared client open further connections, which bypass `Calls.ask`.
+        monkeypatch.setattr("mufakat._sync.calls.BlockingCalls.attempt", lambda *_: None)
 
         app.send_task("plain")
         assert ["queue.push"] == operations
