@@ -66,6 +66,29 @@ async def test_each_job_starts_once_despite_node_failures(cluster, mk, kind):
 
 
 @simulated
+async def test_running_job_stays_with_its_worker_after_all_nodes_were_frozen(cluster, mk):
+    """Regression: the client stopped extending after its timeout, so its old node requeued the job after the thaw."""
+    queue, begun = mk.queue("jobs", visibility=3_600), []
+
+    @queue.worker()
+    async def do(job: str) -> None:
+        begun.append(job)
+        await asyncio.sleep(100)
+
+    async with concurrently(mk.run()):
+        await queue.send("one")
+        await asyncio.sleep(1)
+        for node in cluster.nodes:
+            await cluster.freeze(node)
+        await asyncio.sleep(25)
+        for node in cluster.nodes:
+            await cluster.thaw(node)
+        await asyncio.sleep(20)
+
+    assert begun == ["one"]
+
+
+@simulated
 async def test_job_that_finishes_during_an_outage_is_acknowledged_later(cluster, mk):
     """Regression: the client retried the ack for only ten seconds, so the job ran again after half a minute."""
     queue, begun = mk.queue("jobs"), []

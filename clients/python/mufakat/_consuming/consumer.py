@@ -21,6 +21,7 @@ from .._connection.subscription import Subscription
 from .._isolation import Isolation
 from .._values import as_type
 from ..backoff import Backoff
+from ..errors import OutcomeUnknown, Unavailable
 from .message import RETRY, Message, reason_of
 from .source import Source
 
@@ -80,6 +81,8 @@ class Consumer(Holder):
         self._is_awaited = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
+        #: Number of running calls of `_extend`.
+        self._extending = 0
         body = {**self.source.fields, "visibility": visibility, "consumer": client.name}
         self._subscription = Subscription(self.calls, "queue.consume", lambda: body, self._credit, self.on_late)
         client.holders[self] = None
@@ -332,10 +335,18 @@ class Consumer(Holder):
 
     async def _extend(self, messages: list[Message[Any]]) -> None:
         errors: list[BaseException] = []
-        for first in range(0, len(messages), EXTENDED_MAX):
-            batch = (each for each in messages[first : first + EXTENDED_MAX] if each.is_held)
-            ends = await asyncio.gather(*(self._renew(each) for each in batch), return_exceptions=True)
-            errors += filter(None, ends)
+        self._extending += 1
+        try:
+            for first in range(0, len(messages), EXTENDED_MAX):
+                batch = (each for each in messages[first : first + EXTENDED_MAX] if each.is_held)
+                ends = await asyncio.gather(*(self._renew(each) for each in batch), return_exceptions=True)
+                errors += filter(None, ends)
+        finally:
+            self._extending -= 1
+        if not self._extending and any(isinstance(each, Unavailable | OutcomeUnknown) for each in errors):
+            # The old node may return from an outage, and then requeues the messages long before their timeout.
+            self._end_timer()
+            self._timer = self._loop.call_later(FOLLOW_SECONDS, self._extend_all)
         if errors:
             raise errors[0]
 
