@@ -166,7 +166,7 @@ class Metrics:
     mufakat_worst_queue_in_flight = GaugeFamily("Messages delivered and not yet acknowledged", "queue")
     mufakat_worst_queue_dead_letters = GaugeFamily("Dead letters, including those in a dead-letter queue", "queue")
     mufakat_worst_queue_new_dead_letters = GaugeFamily(
-        "Dead letters since 15 minutes last passed without one", "queue"
+        "New dead letters; returns to 0 after 15 minutes without one", "queue"
     )
     mufakat_worst_queue_oldest_seconds = GaugeFamily("Waiting time of the oldest ready message", "queue")
     mufakat_worst_queue_running_seconds = GaugeFamily("Age of the oldest delivery that is still in flight", "queue")

@@ -138,6 +138,15 @@ async def test_omitted_queue_is_the_default_queue(site):
         )
 
 
+async def test_token_must_cover_every_queue_of_a_set(site):
+    allowed = ({"prefix": f"{OWN}set"}, {"queues": [f"{OWN}set", f"{SECOND}set"]})
+    refused = ({"prefix": OWN[:-1]}, {"prefix": OTHER}, {"queues": [f"{OWN}set", f"{OTHER}set"]})
+
+    statuses = [(await site.http(LIMITED, "queue.deq", body))[0] for body in (*allowed, *refused)]
+
+    assert statuses == [200, 200, 403, 403, 403]
+
+
 async def test_teams_may_choose_the_same_idempotency_key(site):
     async def push(user, queue):
         return await site.http(user, "queue.push", {"queue": queue, "payload": 1}, {"Idempotency-Key": "order-1"})

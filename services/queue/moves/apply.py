@@ -43,6 +43,7 @@ def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
         error = capacity.check({command.to: (0, 0)}, 0)
         if error is not None:
             return {**error}
+        capacity.make_room((command.to,))
         store.queue(command.to)
     queue = store.queues.get(command.queue)
     count = 0 if queue is None else queue.ready

@@ -64,9 +64,10 @@ class NewMessages:
             large_bytes -= done.large_bytes
         return capacity.check(wanted, large_bytes) or capacity.check_dedup_ids(window_ids, self._version)
 
-    def enqueue(self, store: QueueStore, context: ApplyContext) -> EnqueueBatchResult:
+    def enqueue(self, store: QueueStore, capacity: Capacity, context: ApplyContext) -> EnqueueBatchResult:
         """Enqueues the messages and returns their ids in order. A duplicate gets the id of the earlier message."""
         context.spend(len(self._messages))
+        capacity.make_room({new.queue for new in self._messages})
         if not self._has_dedup_ids:
             return {"ok": True, "msg_ids": self._add(store, context, range(len(self._messages)))}
         firsts = self._reserve_ids(store, context)

@@ -1,9 +1,8 @@
 """Checks the capacity limits for new messages, queues and labels.
 
-A check returns None, or an error result that says how to free space. It changes no replicated state, but chooses the
-idle queues that new ones will replace. Dead letters have separate limits and do not count towards the limits of their
-queue. If they counted, failing consumers could fill a queue with dead letters, and it would reject new messages until
-an operator purged it.
+A check returns None, or an error result that says how to free space. It changes nothing. Dead letters have separate
+limits and do not count towards the limits of their queue. If they counted, failing consumers could fill a queue with
+dead letters, and it would reject new messages until an operator purged it.
 
 One stalled queue must not stop the others. So nearly empty queues may use a small reserve above each limit for all
 messages. The node adds the name of the largest queue to the error (`local.sending`), because only the node knows
@@ -197,18 +196,28 @@ class Capacity:
 
     def check_queues(self, names: Collection[str]) -> ErrorResult | None:
         """Checks that the missing queues among `names` can be created. At the limit, each replaces an idle queue."""
-        store = self._store
-        new = [name for name in names if name not in store.queues]
-        # After the limit was lowered, the whole excess could be too large for one entry.
-        needed = min(len(store.queues) + len(new) - self._limit["queues_max"], len(new))
-        may_replace = needed > 0 and store.version >= MAKING_ROOM_SINCE
-        store.idle.chosen = choose_idle(store, needed, kept=names) if may_replace else []
-        if len(store.idle.chosen) >= needed:
+        if self._replaced_by(names) is not None:
             return None
         return quota(
             f"the cluster allows at most {self._limit['queues_max']} queues; delete an unused queue with "
             "/queue/delete, or raise `queues_max` with /admin/limits"
         )
+
+    def make_room(self, names: Collection[str]) -> None:
+        """Deletes the idle queues that the missing queues among `names` replace. Call this after all checks."""
+        for name in self._replaced_by(names) or ():
+            self._store.forget(self._store.queues[name])
+
+    def _replaced_by(self, names: Collection[str]) -> list[str] | None:
+        """Returns the idle queues that must go before `names` can be created, or None if there are too few."""
+        store = self._store
+        new = [name for name in names if name not in store.queues]
+        # After the limit was lowered, the whole excess could be too large for one entry.
+        needed = min(len(store.queues) + len(new) - self._limit["queues_max"], len(new))
+        if needed <= 0:
+            return []
+        chosen = choose_idle(store, needed, kept=names) if store.version >= MAKING_ROOM_SINCE else []
+        return chosen if len(chosen) == needed else None
 
     def free_in_flight(self, queue: Queue, is_sqs: bool) -> int:
         """Returns how many more messages of the queue may be in flight."""

@@ -21,8 +21,6 @@ class IdleQueues:
         self._since_ms: dict[str, int] = {}
         #: Name -> the number of schedules that send to it, and of queues that have it as their `dead_letter_queue`.
         self._sources: dict[str, int] = {}
-        #: The queues that the next new queues replace. The check before each creation chooses them anew.
-        self.chosen: list[str] = []
 
     def update(self, queue: Queue) -> None:
         """Call this whenever the queue may have become idle, or may have stopped being idle."""

@@ -303,6 +303,8 @@ class QueueMachine:
         error = self._capacity.check_one(command.queue, len(command.payload))
         if error is not None:
             return {**error}
+        if command.queue not in self.store.queues:
+            self._capacity.make_room((command.queue,))
         queue = self.store.queue(command.queue)
         message = new_message(
             queue.name, context.time_ms, command.payload, command.priority, command.delay_ms, command.ttl_ms
@@ -314,7 +316,7 @@ class QueueMachine:
         error = arrival.check(self.store, self._capacity)
         if error is not None:
             return {**error}
-        batch = arrival.enqueue(self.store, context)
+        batch = arrival.enqueue(self.store, self._capacity, context)
         result: EnqueueResult = {"ok": True, "msg_id": batch["msg_ids"][0]}
         return {**result, "duplicate": True} if "duplicates" in batch else result
 
@@ -327,7 +329,7 @@ class QueueMachine:
         if command.more:
             new = NewMessages(context, messages)
             error = new.check(self.store, self._capacity)
-            return new.enqueue(self.store, context) if error is None else {**error}
+            return new.enqueue(self.store, self._capacity, context) if error is None else {**error}
         # Consecutive messages of one queue are added together.
         runs = [(name, list(run)) for name, run in groupby(messages, attrgetter("queue"))]
         wanted: dict[str, tuple[int, int]] = {}
@@ -340,6 +342,7 @@ class QueueMachine:
         error = self._capacity.check(wanted, large_bytes)
         if error is not None:
             return {**error}
+        self._capacity.make_room(wanted)
         ids = [str(each) for name, run in runs for each in self.store.add(context, self.store.queue(name), run)]
         context.spend(len(ids))
         return {"ok": True, "msg_ids": ids}
@@ -374,7 +377,7 @@ class QueueMachine:
         if error is not None:
             return {**error}
         self._acknowledge(command.msg_id, command.receipt)
-        return new.enqueue(self.store, context)
+        return new.enqueue(self.store, self._capacity, context)
 
     def _ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> AckBatchResult:
         results: list[AckItemResult] = []
@@ -486,6 +489,7 @@ class QueueMachine:
         error = self._capacity.check_queues(names) or self._capacity.check_labels(labels_before, labels)
         if error is not None:
             return {**error}
+        self._capacity.make_room(names)
         queue = self.store.queue(command.queue)
         if command.dead_letter_queue:
             self.store.queue(command.dead_letter_queue)

@@ -506,10 +506,9 @@ class QueueStore:
         self._set_deadlines(message_id, message)
 
     def queue(self, name: str) -> Queue:
+        """Returns the queue, and creates it if necessary. Call `Capacity.make_room` before a creation."""
         queue = self.queues.get(name)
         if queue is None:
-            if self.idle.chosen:
-                self.forget(self.queues[self.idle.chosen.pop()])
             queue = self.queues[name] = Queue(name)
             queue.empty_since_ms, queue.turn = self.time_ms, self.last_turn
             self.idle.update(queue)

@@ -104,6 +104,7 @@ def _fired(
             refused += not (outcome == "refused" and last_ms == due_ms)
             return Scheduled(spec, revision, settled_ms, again_ms, due_ms, "refused", fired, refused, skipped)
         else:
+            capacity.make_room((spec.queue,))
             queue = store.queue(spec.queue)
             if spec.dedup_id:
                 store.free(queue, spec.dedup_id)

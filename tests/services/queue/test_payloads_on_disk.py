@@ -93,6 +93,15 @@ def test_subscriptions_and_sqs_deliver_payloads_from_disk(backlog):
     assert text(1) in backlog.world.run(subscribe())
 
 
+@pytest.mark.parametrize("queues_max", [0, 8])
+def test_a_set_delivers_payloads_from_disk_with_and_without_reading_ahead(backlog, monkeypatch, queues_max):
+    monkeypatch.setattr(loading, "AHEAD_QUEUES_MAX", queues_max)
+
+    answers = [backlog.ask("/queue/deq", {**each, "max": 5}) for each in ({"prefix": "q"}, {"queues": ["p", "q"]})]
+
+    assert [each["payload"] for answer in answers for each in answer["messages"]] == [*map(text, range(10))]
+
+
 def test_a_consumer_that_disconnects_during_the_read_uses_up_no_attempt(backlog):
     async def give_up():
         async with aiohttp.ClientSession() as session, asyncio.timeout(0.5):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from tests.simulation.checkers.queue_checker import judge
 from tests.simulation.checkers.queue_history import (
@@ -45,6 +45,8 @@ CANCELLED_OF = 20
 #: Choices for the message group, and probability of a `dedup_id` with a window longer than the run.
 GROUPS = (None,) * 8 + ("a", "b")
 ONCE = 0.2
+#: Probability that a consumer receives from a set of queues.
+OF_A_SET = 0.3
 #: Sizes of the occasional large message and large batch.
 PAD_BYTES = (60_000, 200_000)
 BATCH = 50
@@ -72,6 +74,12 @@ class RequestOutcome:
     unclear: bool = False
     #: Time of the attempt that received the response.
     tried_us: int = 0
+
+
+class SetOfQueues(NamedTuple):
+    #: The fields of the request, and the names that they cover.
+    fields: dict[str, Any]
+    names: list[str]
 
 
 class QueueClient(Client):
@@ -117,7 +125,8 @@ class QueueClient(Client):
             if known:
                 await self._cancel(random.choice(known[-CANCELLED_OF:]))
         elif random.random() < 0.7:
-            await self.take(queue, random.choice(MAXIMA), random.choice(WAITS_S), random.choice(VISIBILITIES_S))
+            source = self._random_set() if random.random() < OF_A_SET else queue
+            await self.take(source, random.choice(MAXIMA), random.choice(WAITS_S), random.choice(VISIBILITIES_S))
         elif random.random() < 0.5:
             await self._pop(queue, random.choice(WAITS_S))
         elif random.random() < 0.3:
@@ -286,24 +295,34 @@ class QueueClient(Client):
 
     # Receiving
 
+    def _random_set(self) -> SetOfQueues:
+        names = [f"queue{number}" for number in range(self.run.plan.key_count)]
+        if self.random.random() < 0.4:
+            return SetOfQueues({"prefix": "queue"}, names)
+        names = self.random.sample(names, self.random.randint(1, len(names)))
+        return SetOfQueues({"queues": names, "strict": self.random.random() < 0.3}, names)
+
     async def take(
-        self, queue: str, maximum: int, wait_s: float, visibility_s: float, keyed: bool | None = None
+        self, source: str | SetOfQueues, maximum: int, wait_s: float, visibility_s: float, keyed: bool | None = None
     ) -> list[Delivery]:
-        body: dict[str, Any] = {"queue": queue, "visibility": visibility_s}
+        fields, queues = ({"queue": source}, [source]) if isinstance(source, str) else source
+        body: dict[str, Any] = {**fields, "visibility": visibility_s}
         if maximum > 1:
             body["max"] = maximum
         if wait_s:
             body["wait"] = wait_s
         asked = await self.request("/queue/deq", body, wait_s=wait_s, keyed=keyed)
-        self._note_untold("deq", queue, asked, wait_s)
+        for queue in queues:
+            self._note_untold("deq", queue, asked, wait_s)
         if asked.told is None:
             return []
         messages = _messages_of(asked.told)
         if not messages and "replayed" not in asked.told:
-            self.record.looks.append(EmptyReceive(queue, asked.asked_us, asked.told_us))
+            self.record.looks += [EmptyReceive(queue, asked.asked_us, asked.told_us) for queue in queues]
             self.world.count("queue: empty")
         taken = []
         for each in messages:
+            queue = each["queue"]
             name = self._name_of(queue, each["msg_id"], each["payload"])
             delivery = Delivery(
                 name,
@@ -321,13 +340,15 @@ class QueueClient(Client):
             if asked.unclear:
                 self.record.told_again.append(ReplayedDelivery(delivery.msg_id, delivery.receipt, asked.tried_us))
         self.record.deliveries.extend(taken)
-        self._check_answer(taken, maximum)
+        if taken and not isinstance(source, str):
+            self.world.count("queue: delivered from a set")
+        if len(taken) > maximum or any(each.queue not in queues for each in taken):
+            self.run.fail(f"{self.name} asked for {maximum} of {queues} and was told {taken}")
+        for queue in queues:
+            priorities = [self.record.sent[each.name].priority for each in taken if each.name and each.queue == queue]
+            if priorities != sorted(priorities, reverse=True):
+                self.run.fail(f"{self.name} was told {taken}, and those of {queue} have the priorities {priorities}")
         return taken
-
-    def _check_answer(self, taken: list[Delivery], maximum: int) -> None:
-        priorities = [self.record.sent[each.name].priority for each in taken if each.name]
-        if len(taken) > maximum or priorities != sorted(priorities, reverse=True):
-            self.run.fail(f"{self.name} asked for {maximum} and was told {taken}, of priorities {priorities}")
 
     async def _pop(self, queue: str, wait_s: float) -> None:
         body: dict[str, Any] = {"queue": queue}

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from tests.simulation.checkers.queue_history import Delivery, UnknownReceive
 from tests.simulation.clients.client import Client, NotDone, Unknown
 from tests.simulation.clients.disconnecting_clients import REQUEST_S, DisconnectingClient, freeze_briefly, leadership
-from tests.simulation.clients.queue_clients import DRAIN_MAX, DRAIN_VISIBILITY_S, LEFT, WAKE, QueueClient
+from tests.simulation.clients.queue_clients import DRAIN_MAX, DRAIN_VISIBILITY_S, LEFT, WAKE, QueueClient, SetOfQueues
 
 if TYPE_CHECKING:
     from tests.simulation.harness.run import Run
@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 #: A waiting consumer must receive a ready message within this time, which is shorter than its polling interval.
 WOKEN_S = 0.3
 WAKE_VISIBILITY_S = 0.5
+WAKE_SOURCES = (WAKE, SetOfQueues({"prefix": WAKE}, [WAKE]), SetOfQueues({"queues": ["unused", WAKE]}, [WAKE]))
+#: Number of queues that take turns, and the most messages in each.
+TURN_QUEUES, TURN_MESSAGES_MAX = 3, 4
 #: Ways in which a message becomes ready.
 WAYS = ("new", "delay", "nack", "visibility")
 #: Probability that the queue is paused first, so that all messages become available at once when it resumes.
@@ -56,7 +59,10 @@ async def consumers_wake(run: Run, producer: QueueClient) -> bool:
             out += await producer.take(WAKE, 1, 0.0, WAKE_VISIBILITY_S, keyed=False)
     if is_paused and not await _pause(producer, True):
         return False
-    waiting = [asyncio.create_task(each.take(WAKE, 1, 5.0, 5.0, keyed=False), name=each.name) for each in consumers]
+    waiting = [
+        asyncio.create_task(each.take(random.choice(WAKE_SOURCES), 1, 5.0, 5.0, keyed=False), name=each.name)
+        for each in consumers
+    ]
     await asyncio.sleep(0.1)
     ready_us = 0
     for way in ways:
@@ -238,6 +244,30 @@ async def a_busy_consumer_passes_on_its_wake_up(run: Run, probe: Client) -> bool
     return True
 
 
+async def queues_take_turns(run: Run, probe: Client) -> bool:
+    """Requests for a set go to random nodes. No queue may deliver twice while another one waits."""
+    prefix, random = f"turns{probe.new_key()}:", probe.random
+    names = [f"{prefix}{number}" for number in range(TURN_QUEUES)]
+    left = {name: random.randint(1, TURN_MESSAGES_MAX) for name in names}
+    #: For each queue, the queues that have delivered since its own last delivery.
+    overtaking: dict[str, set[str]] = {name: set() for name in names}
+    messages = [{"queue": name, "payload": 1} for name in names for _ in range(left[name])]
+    try:
+        await probe.ask("/queue/enq_batch", {"messages": messages})
+        for _ in messages:
+            client = DisconnectingClient(run, f"turner{probe.new_key()}", random.choice([*run.world.nodes]))
+            source = random.choice(({"prefix": prefix}, {"queues": names}))
+            served = (await client.ask("/queue/deq", {**source, "visibility": 3_600})).get("queue")
+            if served is None or any(left[name] and served in overtaking[name] for name in names):
+                run.fail(f"a set delivered from {served}, and these messages waited: {left}, behind {overtaking}")
+                break
+            left[served] -= 1
+            overtaking = {name: set() if name == served else {*overtaking[name], served} for name in names}
+    except (NotDone, Unknown):
+        return False
+    return True
+
+
 async def an_unsent_delivery_is_requeued(run: Run, probe: Client) -> bool:
     """A consumer stops reading its stream, so that a delivery waits behind large responses. Then it disconnects."""
     queue, before = {"queue": f"unsent{probe.new_key()}"}, leadership(run, "queue")
@@ -288,6 +318,7 @@ def trials_of(producer: QueueClient) -> tuple[Trial, ...]:
 OWN_QUEUE_TRIALS = (
     returned_messages_keep_their_order,
     a_busy_consumer_passes_on_its_wake_up,
+    queues_take_turns,
     an_unsent_delivery_is_requeued,
 )
 

@@ -111,6 +111,7 @@ SITUATIONS: tuple[str, ...] = (
     "queue: cancel cancelled",
     "queue: cancel in_flight",
     "queue: delivered again",
+    "queue: delivered from a set",
     "queue: extend message_cancelled",
     "queue: left before the answer",
     "queue: redriven",

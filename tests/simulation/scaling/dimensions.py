@@ -68,6 +68,35 @@ async def job_for_a_subscription(clients, size):
     await acknowledge(clients, await next_of(clients.kept.pop(min(clients.kept))))
 
 
+async def add_backlog(clients, number):
+    """One queue of three is paused, and one is empty."""
+    await clients.ask("queue.enq_batch", queue=named(number), messages=[{"payload": 1}] * 30)
+    if number % 3 == 1:
+        await clients.ask("queue.config", queue=named(number), paused=True)
+    elif number % 3 == 2:
+        await clients.ask("queue.purge", queue=named(number))
+
+
+async def job_of_a_prefix(clients, size):
+    await acknowledge(clients, await clients.ask("queue.deq", prefix="name"))
+
+
+async def job_of_a_list(clients, size):
+    """The first, unmeasured job of each size starts the subscription."""
+    if size not in clients.kept:
+        clients.kept[size] = clients.subscribe(
+            "queue.consume", queues=[f"{size:05}{named(each)}" for each in range(size)]
+        )
+    await clients.ask("queue.push", queue=f"{size:05}{named(size // 2)}", payload=1)
+    await acknowledge(clients, await next_of(clients.kept[size]))
+
+
+async def add_subscription_of_a_set(clients, number):
+    """Each list also names the busy queue."""
+    clients.kept[number] = clients.subscribe("queue.consume", queues=[named(number), "jobs"])
+    clients.subscribe("queue.consume", prefix=named(number))
+
+
 async def add_long_poll(clients, number):
     key = {"Idempotency-Key": named(number)}
     clients.keep_waiting(clients.post("/queue/deq", key, queue=named(number), wait=HOUR))
@@ -207,6 +236,9 @@ DIMENSIONS = (
     Dimension("idle queues at the limit", "queue", add_idle_queue, replace_idle_queue),
     Dimension("subscriptions", "queue", add_subscription, job),
     Dimension("subscriptions of one queue", "queue", add_subscription_of_one_queue, job_for_a_subscription),
+    Dimension("queues of a prefix", "queue", add_backlog, job_of_a_prefix),
+    Dimension("queues of a list", "queue", nothing, job_of_a_list),
+    Dimension("subscriptions of sets", "queue", add_subscription_of_a_set, job_for_a_subscription),
     Dimension("HTTP long polls", "queue", add_long_poll, job),
     Dimension("SQS long polls", "queue", add_sqs_poll, job, idle_seconds=4),
     Dimension("message groups", "queue", add_message_group, job_of_a_group),

@@ -31,8 +31,8 @@ def test_the_laws_hold_for_a_whole_minute_at_a_larger_size(dimension):
 
 
 def test_the_table_finds_consumers_that_wake_every_second(monkeypatch):
-    wait_woken = waiting.Waiter.wait_woken
-    monkeypatch.setattr(waiting.Waiter, "wait_woken", lambda self, seconds: wait_woken(self, min(seconds, 1)))
+    wait = waiting.WaitLists.wait
+    monkeypatch.setattr(waiting.WaitLists, "wait", lambda self, waiter, seconds: wait(self, waiter, min(seconds, 1)))
 
     (violation,) = quick_violations(next(each for each in DIMENSIONS if each.name == "subscriptions"))
 
