@@ -30,6 +30,7 @@ COMMAND_VARIABLES = frozenset(
         "MUFAKAT_LOCK_TOKEN",
         "MUFAKAT_MESSAGE",
         "MUFAKAT_DELIVERY",
+        "MUFAKAT_QUEUE",
         "MUFAKAT_SCHEDULE",
         "MUFAKAT_DUE",
     }

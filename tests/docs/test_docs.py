@@ -97,7 +97,7 @@ def test_the_settings_page_names_every_variable_that_a_user_sets():
     page = (ROOT / "docs/reference/settings.md").read_text()
     # Commands set these variables for their child processes.
     passed_on = {"MUFAKAT_PROCESS_LOCK", "MUFAKAT_LOCK_TOKEN", "MUFAKAT_MESSAGE", "MUFAKAT_DELIVERY"}
-    passed_on |= {"MUFAKAT_SCHEDULE", "MUFAKAT_DUE"}
+    passed_on |= {"MUFAKAT_QUEUE", "MUFAKAT_SCHEDULE", "MUFAKAT_DUE"}
 
     named = set(re.findall(r"MUFAKAT_\w+", " ".join(re.findall(r"^\|([^|]*)\|", page, re.MULTILINE))))
 

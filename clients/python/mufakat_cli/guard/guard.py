@@ -45,7 +45,7 @@ SLOW_POLL_SECONDS = 0.5
 INIT_PID = 1
 #: The first argument of a guard that runs its command many times.
 SERVE = "serve"
-REQUEST_BYTES_MAX = 8192
+REQUEST_BYTES_MAX = 16_384
 
 #: Options of prctl(2).
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36

@@ -23,6 +23,7 @@ from ..values import HELP, Seconds, command_of, lines_of, looks_like_json_lines,
 from .admin import ADMINISTRATION, STATES, absent, stats_of
 from .moves import MOVES
 from .schedules import COMMANDS
+from .sets import find_paused, source_from, take_as_response, with_set_options
 
 #: Maximum number of messages in one `queue.peek` request.
 PEEK_MAX = 100
@@ -177,7 +178,8 @@ def _header(text: str) -> tuple[str, str]:
 
 
 @command.command("receive")
-@click.argument("queue")
+@click.argument("names", metavar="[QUEUE]...", nargs=-1)
+@with_set_options
 @click.option("--wait", type=Seconds(most=WAIT_SECONDS_MAX), default=0.0, help="Time to wait for a message.")
 @click.option("--max", "count", type=click.IntRange(1, TAKEN_MAX), default=1, help="Maximum number of messages.")
 @click.option(
@@ -188,35 +190,48 @@ def _header(text: str) -> tuple[str, str]:
 @click.option("--ack", "is_done", is_flag=True, help="Print only the values, then acknowledge them.")
 @with_cluster_and_json
 def receive_command(
-    cluster: Cluster, queue: str, wait: float, count: int, visibility: float | None, *, is_done: bool
+    cluster: Cluster,
+    names: tuple[str, ...],
+    prefix: str | None,
+    wait: float,
+    count: int,
+    visibility: float | None,
+    *,
+    is_strict: bool,
+    is_done: bool,
 ) -> None:
     """Receive a message from QUEUE. It is redelivered unless it is acknowledged in time.
 
-    Prints ID:RECEIPT, which `ack` and `nack` need, followed by the value. The exit code is 5 if no message is
-    ready, and 3 if the queue is paused.
+    Prints ID:RECEIPT, which `ack` and `nack` need, followed by the value. With several names, --prefix or --strict,
+    the name of the queue comes before the value, and tabs separate the fields. The exit code is 5 if no message is
+    ready, and 3 if only a paused queue has messages.
     """
+    source = source_from(names, prefix, is_strict=is_strict)
     if is_done and sys.stdout is None:
         raise click.UsageError("Standard output is closed, so --ack would lose the messages.")
-    response = cluster.ask("queue.deq", wait=wait, queue=queue, max=count, visibility=visibility)
-    if not response["ok"]:
-        stats = stats_of(cluster, queue, response)
-        if stats["settings"]["paused"] and stats["ready"]:
-            raise paused(queue, response)
-        if stats.get("held_up"):
-            raise NotFound(f"`{queue}` has messages, but each is blocked by its message group.", response)
-        raise NotFound(f"`{queue}` has no ready messages.", response)
+    is_set = len(names) != 1 or is_strict
+    if is_set:
+        response = cluster.run(lambda client: take_as_response(client, source, count, wait, visibility))
+        if not response["ok"]:
+            if queue := cluster.run(lambda client: find_paused(client, source)):
+                raise paused(queue, response)
+            raise NotFound("None of these queues has a message to deliver.", response)
+    else:
+        response = _receive_from(cluster, names[0], count, wait, visibility)
     messages = response["messages"] if count > 1 else [response]
-    names = [f"{each['msg_id']}:{each['receipt']}" for each in messages]
+    receipts = [f"{each['msg_id']}:{each['receipt']}" for each in messages]
 
     def show() -> None:
-        for name, each in zip(names, messages, strict=True):
+        for receipt, each in zip(receipts, messages, strict=True):
+            fields = ([] if is_done else [receipt]) + ([visible(each["queue"])] if is_set else [])
+            start = "".join(field + ("\t" if is_set else " ") for field in fields)
             if is_done:
-                print_value(each["payload"])
+                print_value(start + as_text(each["payload"]))
             else:
                 # Escape line breaks, so that each message takes one line.
-                click.echo(f"{name} {visible(as_text(each['payload']))}")
+                click.echo(start + visible(as_text(each["payload"])))
         if not is_done:
-            note(f"To prevent redelivery, acknowledge with {suggest('queue', 'ack', *names)}.")
+            note(f"To prevent redelivery, acknowledge with {suggest('queue', 'ack', *receipts)}.")
 
     cluster.print_response(response, show)
     if is_done:
@@ -225,38 +240,81 @@ def receive_command(
         _check_delivered([each["msg_id"] for each in messages], cluster.ask("queue.ack", messages=done))
 
 
-@command.command("run", context_settings={"allow_interspersed_args": False}, options_metavar="[OPTIONS]")
-@click.argument("queue")
-@click.argument("words", metavar="-- COMMAND [ARGS]...", nargs=-1, type=click.UNPROCESSED)
-@click.option("--concurrency", type=click.IntRange(1), default=1, show_default=True, help="Parallel commands.")
+def _receive_from(cluster: Cluster, queue: str, count: int, wait: float, visibility: float | None) -> dict[str, Any]:
+    """Returns the response with the messages of one queue. Raises `CommandFailed` with the reason if it has none."""
+    response = cluster.ask("queue.deq", wait=wait, queue=queue, max=count, visibility=visibility)
+    if response["ok"]:
+        return response
+    stats = stats_of(cluster, queue, response)
+    if stats["settings"]["paused"] and stats["ready"]:
+        raise paused(queue, response)
+    if stats.get("held_up"):
+        raise NotFound(f"`{queue}` has messages, but each is blocked by its message group.", response)
+    raise NotFound(f"`{queue}` has no ready messages.", response)
+
+
+class RunCommand(click.Command):
+    """Passes `has_separator`, which is true if `--` ends the options. click itself drops that word."""
+
+    def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
+        given = [*args]
+        rest = super().parse_args(context, args)
+        options = given[: len(given) - len(context.params.get("words") or ())]
+        # In `--prefix -- cat`, the value is missing and `--` has taken its place.
+        context.params["has_separator"] = options[-1:] == ["--"] and options[-2:-1] not in (["--prefix"], ["--queue"])
+        return rest
+
+
+@command.command("run", cls=RunCommand, context_settings={"allow_interspersed_args": False})
+@click.argument("words", metavar="[QUEUE] -- COMMAND [ARGS]...", nargs=-1, type=click.UNPROCESSED)
+@click.option("--queue", "names", metavar="NAME", multiple=True, help="A queue, instead of QUEUE. Can be repeated.")
+@with_set_options
+@click.option(
+    "--concurrency", type=click.IntRange(1), default=1, show_default=True, help="Parallel commands in total."
+)
 @click.option("--idle", type=Seconds(), help="Exit after this time without work. Default: never.")
-@click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the visibility and retry delays of QUEUE.")
+@click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the queue's visibility and retry delays.")
 @click.option("--drain", type=Seconds(), help="After SIGTERM, give running commands this time to finish.")
 @with_cluster
 def run_command(
     cluster: Cluster,
-    queue: str,
     words: tuple[str, ...],
+    names: tuple[str, ...],
+    prefix: str | None,
     concurrency: int,
     idle: float | None,
     drain: float | None,
     *,
+    has_separator: bool,
+    is_strict: bool,
     follows_queue: bool,
 ) -> None:
-    """Run COMMAND for each message of QUEUE.
+    """Run COMMAND for each message of QUEUE, or of the queues that --queue or --prefix selects.
 
-    COMMAND receives the value as a line on standard input. Exit code 0 acknowledges the message. If COMMAND
-    fails or this host dies, the message is redelivered after a delay, possibly to another host.
+    COMMAND receives the value as a line on standard input, and the name of the queue in MUFAKAT_QUEUE. Exit code 0
+    acknowledges the message. If COMMAND fails or this host dies, the message is redelivered after a delay, possibly
+    to another host.
     """
+    if prefix is None and not names:
+        names, words = words[:1], words[1:]
+    elif not has_separator:
+        raise click.UsageError("Give --queue or --prefix a value, omit QUEUE, and put `--` before the command.")
+    source = source_from(names, prefix, is_strict=is_strict)
+    # `--` is optional after QUEUE. So in `a b -- c`, the word `b` is the command and cannot be a second queue.
+    may_be_queue = "--" in words[1:] and words[0] != "--" and not has_separator
+    hint = " For several queues, repeat --queue." if may_be_queue else ""
     words = command_of(words)
     if shutil.which(words[0]) is None:
         is_there = os.path.dirname(words[0]) and os.path.exists(words[0])
-        raise click.UsageError(f"`{words[0]}` cannot be run." if is_there else f"There is no command `{words[0]}`.")
+        problem = f"`{words[0]}` cannot be run." if is_there else f"There is no command `{words[0]}`."
+        raise click.UsageError(problem + hint)
+    if may_be_queue:
+        warn(f"`{words[0]}` is the command, not a queue. If you meant that, put `--` before it.{hint}")
     # Imported late, so that `--help` stays fast.
     from .worker import Worker
 
-    worker = Worker(words, concurrency, idle, drain, follows_queue=follows_queue)
-    sys.exit(cluster.run(lambda client: worker.run(client, queue)))
+    worker = Worker(source, words, concurrency, idle, drain, follows_queue=follows_queue)
+    sys.exit(cluster.run(worker.run))
 
 
 @command.command("ack")

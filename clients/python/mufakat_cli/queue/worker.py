@@ -1,4 +1,4 @@
-"""Runs a command for each message of a queue (`queue run`).
+"""Runs a command for each message of one or more queues (`queue run`).
 
     a message arrives ──> the command reads its value ──exit code 0──> acknowledged
                           ├──another exit code──> redelivered after a delay
@@ -15,15 +15,16 @@ import os
 import signal
 import time
 from collections.abc import Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from math import inf
 from typing import Any
 
 import click
 
-from mufakat import Client, Message, Overloaded, Queue, Unavailable
+from mufakat import Client, Message, MufakatError, Overloaded, Queues, Unavailable
+from mufakat._consuming.message import VISIBILITY_SECONDS
 from mufakat._working.jobs import Jobs
-from mufakat.messages import END_SECONDS, EXTENDED_SHARE
+from mufakat.messages import END_SECONDS, EXTENDED_SHARE, Source
 
 from ..errors import CommandFailed, paused
 from ..guard.guard import FORWARDED_SIGNALS
@@ -31,6 +32,7 @@ from ..guard.guarded import Exit, Guarded
 from ..guard.pool import GuardPool
 from ..lock.running import KILL_SECONDS, add_signal_handlers
 from ..output import as_text, note, seconds, visible
+from .sets import find_paused, queues_of
 
 #: Maximum time that one request waits for a message.
 TAKE_SECONDS = 20.0
@@ -41,7 +43,7 @@ SCHEDULE_VARIABLES = {"MUFAKAT_SCHEDULE": ("mufakat.schedule", 4_096), "MUFAKAT_
 
 
 class Worker:
-    """Runs a command for each message of a queue. An instance is used once.
+    """Runs a command for each message of a source. An instance is used once.
 
     Args:
         words: the command and its arguments.
@@ -53,6 +55,7 @@ class Worker:
 
     def __init__(
         self,
+        source: Source,
         words: Sequence[str],
         concurrency: int,
         idle_s: float | None,
@@ -60,9 +63,10 @@ class Worker:
         *,
         follows_queue: bool,
     ) -> None:
+        self._source = source
         self._follows_queue = follows_queue
-        #: The queue's visibility timeout when the worker started.
-        self._queue_visibility_s = 0.0
+        #: The assumed visibility timeout until an extension reports it. For one queue, its setting at the start.
+        self._queue_visibility_s = VISIBILITY_SECONDS
         self._words = words
         self._guards = GuardPool(words, KILL_SECONDS)
         self._concurrency = concurrency
@@ -77,37 +81,47 @@ class Worker:
         self._is_unavailable = False
         self._ended_by: signal.Signals | None = None
 
-    async def run(self, client: Client, queue: str) -> int:
+    async def run(self, client: Client) -> int:
         """Works until the idle time has passed, or until a signal arrives. Returns the exit code.
 
         Raises:
             MufakatError: receiving was rejected, or no node could be reached at the start or while idle.
-            CommandFailed: the worker is idle, but the queue is paused or the command failed for some messages.
+            CommandFailed: the worker is idle, but a queue is paused or the command failed for some messages.
             OSError: the command cannot be run.
         """
         self._end_by_signals()
-        work = client.queue(queue, visibility=None, retry=None) if self._follows_queue else client.queue(queue)
+        options = {"visibility": None, "retry": None} if self._follows_queue else {}
+        work = queues_of(client, self._source, **options)
         try:
             async with client, aclosing(self._guards):
-                # Fail early on a wrong address, because a request for a message may wait for a long time.
-                stats = await work.stats()
-                if self._follows_queue:
-                    self._queue_visibility_s = float(stats["settings"]["visibility"])
-                if not stats["exists"]:
-                    note(f"There is no queue `{queue}` yet; waiting for messages.")
+                await self._prepare(client)
                 async with asyncio.TaskGroup() as group:
                     self._jobs = Jobs(group)
                     self._receiving = group.create_task(self._receive(work, client))
                     await asyncio.wait({self._receiving})
                     await self._drain(self._drain_s or 0.0)
                 if self._ended_by is None:
-                    await self._check_done(work)
+                    await self._check_done(client)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         except asyncio.CancelledError:
             if self._ended_by is None:
                 raise
         return 0 if self._ended_by is None else 128 + self._ended_by
+
+    async def _prepare(self, client: Client) -> None:
+        """Fails early on a wrong address, because a request for a message may wait for a long time."""
+        if not self._source.is_single:
+            listed = await client.ask("queue.list", {"prefix": self._source.prefix, "limit": 1}, changes=False)
+            if self._source.prefix and not listed["queues"]:
+                note(f"No queue starts with `{self._source.prefix}` yet; waiting for messages.")
+            return
+        (name,) = self._source.names
+        stats = await client.queue(name).stats()
+        if self._follows_queue:
+            self._queue_visibility_s = float(stats["settings"]["visibility"])
+        if not stats["exists"]:
+            note(f"There is no queue `{name}` yet; waiting for messages.")
 
     def _end_by_signals(self) -> None:
         task = asyncio.current_task()
@@ -120,7 +134,7 @@ class Worker:
 
         add_signal_handlers(FORWARDED_SIGNALS, on_signal)
 
-    async def _receive(self, queue: Queue, client: Client) -> None:
+    async def _receive(self, queue: Queues, client: Client) -> None:
         while (message := await self._next(queue)) is not None:
             self._jobs.start(message, self._work(message, client), "work on").add_done_callback(self._on_worked)
 
@@ -130,7 +144,7 @@ class Worker:
         if unfinished := await self._jobs.drain(drain_s):
             click.echo(f"{unfinished} command(s) did not finish within --drain.", err=True)
 
-    async def _next(self, queue: Queue) -> Message[Any] | None:
+    async def _next(self, queue: Queues) -> Message[Any] | None:
         """Returns the next message, or None when the idle time has passed."""
         while True:
             if len(self._jobs.running) >= self._concurrency:
@@ -151,7 +165,7 @@ class Worker:
             return inf
         return max(self._idle_s - (0.0 if self._jobs.running else time.monotonic() - self._idle_since_s), 0.0)
 
-    async def _take(self, queue: Queue, wait_s: float) -> Message[Any] | None:
+    async def _take(self, queue: Queues, wait_s: float) -> Message[Any] | None:
         """Returns a message, or None if no message arrives in time.
 
         Raises:
@@ -171,19 +185,26 @@ class Worker:
         return message
 
     async def _work(self, message: Message[Any], client: Client) -> None:
+        subject = f"Message {message.id}" + ("" if self._source.is_single else f" of `{message.queue}`")
         async with message:
+            if message.visibility is None and not self._source.is_single:
+                # The guard needs the timeout of this message's queue, which only an extension reports.
+                with suppress(MufakatError):
+                    await message.renew()
+                if message.lost:
+                    return
             failure = _failure(await self._call(message))
             if failure:
                 if self._idle_s is not None:
                     self._failed.add(message.id)
                 # Send the nack in the background, so that its failure does not stop the other commands.
                 await client.see_through(message.fail(f"the command {failure}"), END_SECONDS)
-                notice = f"Message {message.id} {failure}. {_consequence(message)}"
+                notice = f"{subject} {failure}. {_consequence(message)}"
                 click.echo(visible(notice), err=True)
             else:
                 self._failed.discard(message.id)
         if message.lost:
-            notice = f"Message {message.id} was requeued while its command was running, so the command was stopped."
+            notice = f"{subject} was requeued while its command was running, so the command was stopped."
             click.echo(visible(notice), err=True)
 
     def _on_worked(self, _: object) -> None:
@@ -201,11 +222,14 @@ class Worker:
             raise OSError(ended.errno, os.strerror(ended.errno), self._words[0])
         return ended
 
-    async def _check_done(self, queue: Queue) -> None:
-        """Raises `CommandFailed` if work remains: the queue is paused, or some messages failed."""
-        stats = await queue.stats()
-        if stats["ready"] and stats["settings"]["paused"]:
-            raise paused(queue.name)
+    async def _check_done(self, client: Client) -> None:
+        """Raises `CommandFailed` if work remains: a queue is paused, or some messages failed."""
+        if self._source.is_single:
+            stats = await client.queue(self._source.names[0]).stats()
+            if stats["ready"] and stats["settings"]["paused"]:
+                raise paused(self._source.names[0])
+        elif name := await find_paused(client, self._source):
+            raise paused(name)
         if self._failed:
             raise CommandFailed(f"Messages that failed and did not succeed on a retry here: {len(self._failed)}.")
 
@@ -213,6 +237,8 @@ class Worker:
 def _variables(message: Message[Any]) -> dict[str, str]:
     """Returns the environment variables of the command. Those of a schedule are empty for other messages."""
     variables = {"MUFAKAT_MESSAGE": message.id, "MUFAKAT_DELIVERY": str(message.delivery)}
+    # A variable cannot hold a null byte, which the names of old queues may contain.
+    variables["MUFAKAT_QUEUE"] = "" if "\0" in message.queue else message.queue
     for name, (header, bytes_max) in SCHEDULE_VARIABLES.items():
         # Any sender can put any JSON into these headers.
         value = message.headers.get(header)

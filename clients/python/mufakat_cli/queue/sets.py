@@ -1,0 +1,76 @@
+"""Lets `queue receive` and `queue run` use a set of queues: several names, or a prefix."""
+
+from collections.abc import Callable, Sequence
+from os.path import commonprefix
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ..connection import PAGE_MAX
+
+if TYPE_CHECKING:
+    from mufakat import Client, Message, Queues
+    from mufakat.messages import Source
+
+
+def with_set_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Decorator that adds `--prefix` and `--strict`."""
+    strict = click.option("--strict", "is_strict", is_flag=True, help="Prefer an earlier queue. Default: take turns.")
+    prefix = click.option("--prefix", metavar="TEXT", help="All queues whose names start with this text.")
+    return prefix(strict(command))
+
+
+def source_from(names: Sequence[str], prefix: str | None, *, is_strict: bool) -> "Source":
+    """Returns the queues of a command line. Raises `click.UsageError` if the arguments contradict each other."""
+    # Imported late, so that `--help` stays fast.
+    from mufakat._consuming.source import NAMES_MAX, Source
+
+    if prefix == "":
+        raise click.UsageError("--prefix is empty, but must be the start of the names, such as customer:.")
+    if prefix is not None and names:
+        raise click.UsageError(f"--prefix and a name cannot be combined: remove `{names[0]}` or --prefix.")
+    if prefix is not None and is_strict:
+        raise click.UsageError("--strict and --prefix cannot be combined: only a list of names has an order.")
+    if prefix is None and not names:
+        raise click.UsageError("Missing argument 'QUEUE'. Give a name, or --prefix.")
+    if len(unique := tuple(dict.fromkeys(names))) > NAMES_MAX:
+        raise click.UsageError(f"A list can have at most {NAMES_MAX:,} queues. Use --prefix.")
+    return Source(unique, prefix or "", is_strict)
+
+
+def queues_of(client: "Client", source: "Source", **options: Any) -> "Queues":
+    return client.queues(source.names or None, prefix=source.prefix or None, strict=source.strict, **options)
+
+
+async def take_as_response(
+    client: "Client", source: "Source", count: int, wait: float, visibility: float | None
+) -> dict[str, Any]:
+    """Receives messages through the library, which also supports older nodes. Returns them as `queue.deq` does."""
+    messages = await queues_of(client, source, visibility=visibility).take_many(count, wait=wait)
+    status = {"ok": True} if messages else {"ok": False, "reason": "empty"}
+    if count > 1:
+        return {**status, "messages": [*map(_fields_of, messages)]}
+    return status | (_fields_of(messages[0]) if messages else {"msg_id": None, "payload": None})
+
+
+def _fields_of(message: "Message[Any]") -> dict[str, Any]:
+    fields = {"msg_id": message.id, "payload": message.payload, "receipt": message._receipt}
+    optional = {"headers": message.headers, "suspect": message.is_suspect}
+    fields |= {"delivery": message.delivery, "queue": message.queue}
+    return fields | {name: value for name, value in optional.items() if value}
+
+
+async def find_paused(client: "Client", source: "Source") -> str | None:
+    """Returns a queue of the set that is paused and has ready messages."""
+    names, prefix = set(source.names), source.prefix or commonprefix(source.names)  # noqa: RUF071  # not paths
+    page: dict[str, Any] = {"prefix": prefix, "sort": "ready", "limit": PAGE_MAX}
+    while True:
+        response = await client.ask("queue.list", page, changes=False)
+        for row in response["queues"]:
+            if not row["ready"]:
+                return None
+            if row["settings"]["paused"] and (source.prefix or row["queue"] in names):
+                return str(row["queue"])
+        if response["next"] is None:
+            return None
+        page["after"] = response["next"]
