@@ -32,7 +32,7 @@ from multidict import CIMultiDictProxy, istr
 from ..api_error import ApiError, bad_request, internal_error
 from ..settings.tokens import Token
 from ..telemetry.logs import SparseLog, get_logger
-from .client_limits import Limits, Progress, check_rate, counted_address
+from .client_limits import Limits, check_rate, counted_address
 from .connection_usage import Usage
 from .json_bodies import error_response
 from .parse_errors import describe_http_error
@@ -67,13 +67,13 @@ class HttpConnection(RequestHandler):
 
     Args:
         count_refused: called with the reason of each rejection.
-        on_active: called while `is_quiet` is set, when input arrives, a request starts or the client stops reading.
+        on_active: called while `usage.is_quiet`, when input arrives, a request starts or the client stops reading.
         find: None turns the fast path off.
     """
 
     __slots__ = (
         "_answering", "_application", "_count_refused", "_find", "_head", "_limits", "_on_active", "_parked_waiter",
-        "_parsed_bytes", "_progress", "_transport", "address", "is_quiet", "last_headers", "sent_bytes", "usage",
+        "_parsed_bytes", "_transport", "address", "last_headers", "sent_bytes", "usage",
     )  # fmt: skip
 
     def __init__(
@@ -93,8 +93,6 @@ class HttpConnection(RequestHandler):
         self._limits = limits
         self._count_refused = count_refused
         self._on_active = on_active
-        #: True while the listener checks this connection only rarely. The listener sets it.
-        self.is_quiet = False
         self._find = find
         self._application = server.request_handler
         self._request_handler = self._pass_to_application
@@ -102,7 +100,6 @@ class HttpConnection(RequestHandler):
         self._transport: asyncio.Transport | None = None
         #: The key for the per-address limit: an IPv4 address or an IPv6 network.
         self.address = ""
-        self._progress: Progress | None = None
         self.usage = Usage("http", self._loop.time())
         self.last_headers: CIMultiDictProxy[str] | None = None
         #: Total size of the data passed to `send`.
@@ -139,7 +136,7 @@ class HttpConnection(RequestHandler):
             self._parked_waiter.cancel()
 
     def pause_writing(self) -> None:
-        if self.is_quiet:
+        if self.usage.is_quiet:
             self._on_active(self)
         super().pause_writing()
 
@@ -153,7 +150,7 @@ class HttpConnection(RequestHandler):
     # The fast path
 
     def data_received(self, data: bytes) -> None:
-        if self.is_quiet:
+        if self.usage.is_quiet:
             self._on_active(self)
         if self._payload_parser is not None or self._answering is not None or self._find is None:
             self._parsed_bytes = None
@@ -288,7 +285,7 @@ class HttpConnection(RequestHandler):
 
     def _pass_to_application(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
         """Checks a request and passes it to the application. Requests on the fast path do not come here."""
-        if self.is_quiet:
+        if self.usage.is_quiet:
             self._on_active(self)
         self.usage.requests += 1
         headers = self.last_headers = request.headers
@@ -366,17 +363,12 @@ class HttpConnection(RequestHandler):
 
     # Slow clients
 
-    @property
-    def is_transferring(self) -> bool:
-        """True if the last `check_progress` has found an incomplete body or response."""
-        return self._progress is not None
-
     def check_progress(self, now: float) -> None:
         """Aborts a transfer that is too slow. Called about once a second. `now` excludes stalls of the node."""
         self.leave_to_aiohttp()
         limits = self._limits
         transfer = self._current_transfer()
-        self._progress, is_too_slow = check_rate(self._progress, transfer, now, limits)
+        self.usage.checkpoint, is_too_slow = check_rate(self.usage.checkpoint, transfer, now, limits)
         if transfer is None or not is_too_slow:
             return
         subject, _ = transfer

@@ -8,8 +8,7 @@ These checks add only two header lookups to a valid request. The periodic check 
 read a response too slowly, and aiohttp's own timer closes idle connections. None of these timeouts applies while a
 client waits for a response or receives a stream of events.
 
-A *quiet* connection has no transfer and no recent request. Each check visits only a few of them, in turn, so that
-their number costs no processor time. These visits find a late response that the client does not read.
+Each check visits only a few quiet connections, in turn. These visits find a late response that is not read.
 """
 
 import asyncio
@@ -25,6 +24,7 @@ from ..api_error import ApiError, bad_request
 from ..telemetry.logs import SparseLog, get_logger
 from ..timers import aligned
 from .client_limits import Limits
+from .connection_usage import ConnectionTable
 from .http_connection import Find, HttpConnection
 from .keepalive import probe_when_quiet
 
@@ -95,11 +95,7 @@ class Listener(web.Server):
         self.limits = limits
         self.count_refused = count_refused
         self._find = find
-        self._open: dict[HttpConnection, asyncio.Transport] = {}
-        #: Each open connection is in one of these tables. The quiet ones are in the order of their next visit.
-        self._active: dict[HttpConnection, None] = {}
-        self._quiet: dict[HttpConnection, None] = {}
-        self._by_address: dict[str, int] = {}
+        self._open = ConnectionTable[HttpConnection]()
         #: Connections above the limits, oldest first.
         self._spare: dict[HttpConnection, None] = {}
         self._check_seconds = min(CHECK_SECONDS, limits.body_timeout_s / 4)
@@ -114,12 +110,12 @@ class Listener(web.Server):
 
     def is_crowded(self, address: str) -> bool:
         """Returns True if more than half of the connections that `address` may use are taken."""
-        limits, from_address = self.limits, self._by_address.get(address, 0)
+        limits, from_address = self.limits, self._open.by_address[address]
         return 2 * len(self._open) > limits.connections_max or 2 * from_address > limits.connections_per_address_max
 
     def __call__(self) -> HttpConnection:
         options = {"loop": self._loop, **self._kwargs}
-        return HttpConnection(self, self.limits, self.count_refused, self._on_active, self._find, **options)
+        return HttpConnection(self, self.limits, self.count_refused, self._open.on_active, self._find, **options)
 
     def unencrypted(self) -> HttpConnection:
         """Returns the protocol for a client without TLS on a TLS port. It serves only `plain_paths`."""
@@ -132,11 +128,9 @@ class Listener(web.Server):
         assert isinstance(handler, HttpConnection)
         super().connection_made(handler, transport)
         limits, address = self.limits, handler.address
-        from_address = self._by_address.get(address, 0)
+        from_address = self._open.by_address[address]
         is_full = len(self._open) - len(self._spare) >= limits.connections_max
-        self._open[handler] = transport
-        self._active[handler] = None
-        self._by_address[address] = from_address + 1
+        self._open.add(handler, address)
         if not is_full and from_address < limits.connections_per_address_max:
             return
         self.count_refused("too_many_connections")
@@ -150,7 +144,7 @@ class Listener(web.Server):
         if len(self._spare) >= limits.spare_connections:
             oldest = next(iter(self._spare), handler)
             self._spare.pop(oldest, None)
-            self._open[oldest].abort()
+            oldest.abort()
         if limits.spare_connections:
             self._spare[handler] = None
             handler.answer_only(limits.spare_paths, _TOO_MANY_CONNECTIONS)
@@ -158,12 +152,8 @@ class Listener(web.Server):
     def connection_lost(self, handler: RequestHandler, exc: BaseException | None = None) -> None:
         assert isinstance(handler, HttpConnection)
         super().connection_lost(handler, exc)
-        del self._open[handler]
-        del (self._quiet if handler.is_quiet else self._active)[handler]
+        self._open.remove(handler)
         self._spare.pop(handler, None)
-        self._by_address[handler.address] -= 1
-        if not self._by_address[handler.address]:
-            del self._by_address[handler.address]
 
     async def shutdown(self, timeout: float | None = None) -> None:
         self._timer.cancel()
@@ -176,30 +166,17 @@ class Listener(web.Server):
         # A long gap means that this node stalled. Count at most two intervals, or clients would seem too slow.
         self._watched_s += min(now - self._checked_at, 2 * self._check_seconds)
         self._checked_at = now
-        self._check_batch(iter((*self._active, *islice(self._quiet, QUIET_PER_CHECK))))
+        self._check_batch(iter((*self._open.active, *islice(self._open.quiet, QUIET_PER_CHECK))))
 
     def _check_batch(self, rest: Iterator[HttpConnection]) -> None:
         some = tuple(islice(rest, CONNECTIONS_PER_ITERATION))
         for connection in some:
             connection.check_progress(self._watched_s)
-            connection.usage.measure(self._checked_at)
-            self._set_quiet(
-                connection, not connection.is_transferring and connection.usage.is_quiet(self._checked_at)
-            )
+            self._open.on_checked(connection, self._checked_at)
         if len(some) == CONNECTIONS_PER_ITERATION:
             self._timer = self._loop.call_soon(self._check_batch, rest)
         else:
             self._timer = self._loop.call_later(aligned(self._check_seconds), self._check_all)
-
-    def _on_active(self, connection: HttpConnection) -> None:
-        connection.usage.measure(self._loop.time())
-        self._set_quiet(connection, False)
-
-    def _set_quiet(self, connection: HttpConnection, is_quiet: bool) -> None:
-        if connection in self._open:
-            del (self._quiet if connection.is_quiet else self._active)[connection]
-            (self._quiet if is_quiet else self._active)[connection] = None
-            connection.is_quiet = is_quiet
 
 
 def is_crowded(connection: RequestHandler) -> bool:

@@ -344,7 +344,7 @@ async def test_a_quiet_connection_is_checked_again_when_it_becomes_slow(monkeypa
 
     async with serving(Served().app, find, refused=refused, body_timeout_s=0.15) as client, raw(client) as sender:
         sender.writer.transport.pause_reading()
-        await eventually(lambda: any(each.is_quiet for each in client.server.runner.open_connections()))
+        await eventually(lambda: any(each.usage.is_quiet for each in client.server.runner.open_connections()))
         if sent:
             sender.send(sent + HEAD)
         else:

@@ -7,12 +7,12 @@ Each node can act as both a Redis master and a Sentinel.
 """
 
 import asyncio
-from collections import Counter
 from dataclasses import replace
 from itertools import count
 
 from mufakat_server.common.hosts import is_neighbour
-from mufakat_server.common.net.client_limits import Limits, Progress, check_rate, counted_address
+from mufakat_server.common.net.client_limits import Limits, check_rate, counted_address
+from mufakat_server.common.net.connection_usage import ConnectionTable
 from mufakat_server.common.net.listener import CHECK_SECONDS
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import Chore, aligned
@@ -106,19 +106,15 @@ class RedisListener:
             sentinel=self.sentinel,
         )
         context.redis_port.slow_log = self._local.slow_log
-        #: Open connection -> client address.
-        self._open: dict[RedisConnection, str] = {}
-        self._by_address: Counter[str] = Counter()
+        self._open = ConnectionTable[RedisConnection]()
         # Each node has its own range, so that a client id which is sent to the wrong node names no client there.
         self._ids = count(1 + int(run_id(context.node_id)[:7], 16))
         self._is_leaving = self._is_closed = False
-        #: The connections that are not idle, each with the checkpoint of its current transfer.
-        self._checked: dict[RedisConnection, Progress | None] = {}
         context.metrics.redis_connections.watch(lambda: [((), len(self._open))])
         context.connections.append(self._open.keys)
 
     def __call__(self) -> RedisConnection:
-        return RedisConnection(self._on_open, self._on_active, self._on_close)
+        return RedisConnection(self._on_open, self._open.on_active, self._on_close)
 
     def unencrypted(self) -> asyncio.Protocol:
         return _Unencrypted()
@@ -134,7 +130,7 @@ class RedisListener:
             self._local.waiters.remove_unused(loop.time())
             self._local.subscription_table.send()
             self._local.statistics.measure()
-            for connection in tuple(self._checked):
+            for connection in tuple(self._open.active):
                 self._look_at(connection, loop.time())
 
     async def hand_over(self) -> None:
@@ -193,13 +189,11 @@ class RedisListener:
     def _on_open(self, connection: RedisConnection, transport: asyncio.Transport) -> Session:
         connection.usage.peer = transport.get_extra_info("peername")
         address = counted_address(connection.usage.peer)
-        self._open[connection] = address
-        self._by_address[address] += 1
-        self._on_active(connection)
+        self._open.add(connection, address)
         if self._is_closed:
             raise from_api(refused("stopping"))
-        limits = self.limits
-        if len(self._open) > limits.connections_max or self._by_address[address] > limits.connections_per_address_max:
+        limits, from_address = self.limits, self._open.by_address[address]
+        if len(self._open) > limits.connections_max or from_address > limits.connections_per_address_max:
             self.count_refused("too_many_connections")
             self._local.statistics.rejected_connections += 1
             raise RedisError("ERR max number of clients reached")
@@ -224,11 +218,6 @@ class RedisListener:
         self._local.sessions[session] = None
         return session
 
-    def _on_active(self, connection: RedisConnection) -> None:
-        if connection in self._open:
-            connection.is_checked, self._checked[connection] = True, None
-            connection.usage.measure(asyncio.get_running_loop().time())
-
     def _on_close(self, connection: RedisConnection) -> None:
         if connection.session is not None:
             del self._local.sessions[connection.session]
@@ -236,19 +225,13 @@ class RedisListener:
             self._monitors.pop(connection.session.output, None)
             forget(connection.session)
             connection.session.end_transaction()
-        address = self._open.pop(connection)
-        self._checked.pop(connection, None)
-        self._by_address[address] -= 1
-        if not self._by_address[address]:
-            del self._by_address[address]
+        self._open.remove(connection)
 
     def _look_at(self, connection: RedisConnection, now: float) -> None:
-        connection.usage.measure(now)
         limits = self._holder_limits if connection.delays_others else self.limits
-        seen, is_too_slow = check_rate(self._checked.pop(connection, None), connection.progress(), now, limits)
-        connection.is_checked = seen is not None or not connection.usage.is_quiet(now) or connection.uses_budget
-        if connection.is_checked:
-            self._checked[connection] = seen
+        usage = connection.usage
+        usage.checkpoint, is_too_slow = check_rate(usage.checkpoint, connection.progress(), now, limits)
+        self._open.on_checked(connection, now, is_busy=connection.uses_budget)
         if is_too_slow:
             self.count_refused("too_slow")
             log.warning("a Redis client is too slow", address=self._open[connection])

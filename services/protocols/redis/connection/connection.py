@@ -57,14 +57,14 @@ class RedisConnection(asyncio.Protocol):
 
     Args:
         on_open: creates the session. Raises `RedisError` if there are too many connections.
-        on_active: called if `is_checked` is False, whenever a transfer may begin or a request may be counted.
+        on_active: called while `usage.is_quiet`, whenever a transfer may begin or a request may be counted.
         on_close: called when the connection has ended.
     """
 
     __slots__ = (
         "_abandoned_commands", "_broken", "_channels", "_finisher", "_flow", "_hits", "_is_eof", "_is_fast_path_open",
         "_is_lost", "_is_serving", "_next_push", "_on_active", "_on_close", "_on_open", "_parser", "_responder",
-        "_turn", "is_checked", "output", "session", "task", "transport", "usage",
+        "_turn", "output", "session", "task", "transport", "usage",
     )  # fmt: skip
 
     def __init__(
@@ -76,8 +76,6 @@ class RedisConnection(asyncio.Protocol):
         self._on_open = on_open
         self._on_active = on_active
         self._on_close = on_close
-        #: True while the listener's periodic check includes this connection. The listener sets it.
-        self.is_checked = False
         self.transport: asyncio.Transport | None = None
         #: Stays None if `on_open` rejects the client. The connection then has no parts except `output`.
         self.session: Session | None = None
@@ -133,7 +131,7 @@ class RedisConnection(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Returns True to keep the connection open for pending replies. A TLS connection cannot stay half open."""
         assert self.transport is not None
-        if not self.is_checked:
+        if self.usage.is_quiet:
             self._on_active(self)
         self._is_eof = self._is_serving and self.transport.get_extra_info("ssl_object") is None
         self._end_wait()
@@ -142,7 +140,7 @@ class RedisConnection(asyncio.Protocol):
         return self._is_eof
 
     def pause_writing(self) -> None:
-        if not self.is_checked:
+        if self.usage.is_quiet:
             self._on_active(self)
         self.output.pause()
         if self._is_serving:
@@ -160,7 +158,7 @@ class RedisConnection(asyncio.Protocol):
         session, transport = self.session, self.transport
         if session is None or transport is None:
             return
-        if not self.is_checked:
+        if self.usage.is_quiet:
             self._on_active(self)
         if session.is_ending:
             if self._finisher is not None:
@@ -196,7 +194,7 @@ class RedisConnection(asyncio.Protocol):
     def on_blocked(self) -> None:
         """Keeps reading during a blocking command, so that `BLPOP` pops nothing for a client that has left."""
         assert self.session is not None
-        if not self.is_checked:
+        if self.usage.is_quiet:
             self._on_active(self)
         self._responder.blocked_s, self.usage.active_s = perf_counter(), asyncio.get_running_loop().time()
         if self._is_eof or self._is_lost or self.session.is_ending or self._finisher is not None:
@@ -236,7 +234,7 @@ class RedisConnection(asyncio.Protocol):
         """
         session, transport = self.session, self.transport
         assert session is not None and transport is not None
-        if not self.is_checked:
+        if self.usage.is_quiet:
             self._on_active(self)
         if self._finisher is None:
             self._finisher = Finisher(session, transport, self._parser, self._is_busy, self.usage.opened_s)
@@ -372,7 +370,7 @@ class RedisConnection(asyncio.Protocol):
         if self._is_lost:
             self._close()
             return
-        if not self.is_checked:
+        if self.usage.is_quiet:
             self._on_active(self)
         if self._next_push is not None:
             self._push_now()

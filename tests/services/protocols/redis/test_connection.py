@@ -134,9 +134,9 @@ async def test_an_idle_connection_stays_open_but_an_incomplete_command_times_out
 def check_until_idle(listener):
     """Runs the periodic check at later times. Returns the number of connections that it still includes."""
     for seconds in (0, 10, 20):
-        for connection in tuple(listener._checked):
+        for connection in tuple(listener._open.active):
             listener._look_at(connection, asyncio.get_running_loop().time() + seconds)
-    return len(listener._checked)
+    return len(listener._open.active)
 
 
 async def test_the_periodic_check_skips_idle_blocked_and_subscribed_clients(redis, client, neighbour):
@@ -158,7 +158,7 @@ async def test_the_periodic_check_resumes_for_an_incomplete_command_behind_a_blo
     await other("RPUSH", "jobs", "a")
     await eventually(connection.progress)
 
-    assert [*listener._checked] == [connection]
+    assert [*listener._open.active] == [connection]
 
 
 async def test_the_periodic_check_resumes_for_a_subscriber_that_does_not_read(redis, client):
@@ -169,7 +169,7 @@ async def test_the_periodic_check_resumes_for_a_subscriber_that_does_not_read(re
 
     connection.pause_writing()
 
-    assert [*listener._checked] == [connection]
+    assert [*listener._open.active] == [connection]
 
 
 async def test_a_client_over_the_connection_limit_gets_an_error(redis):
