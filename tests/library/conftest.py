@@ -2,7 +2,9 @@
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from socket import socket
+from typing import Any
 
+import msgspec
 import pytest
 import pytest_asyncio
 from aiohttp import ClientSession, hdrs, web
@@ -10,6 +12,7 @@ from click.testing import CliRunner, Result
 
 import mufakat
 from mufakat._connection import breaker
+from mufakat._connection.websocket import WebSocketLink
 from mufakat_cli.commands import DATA
 from tests.cluster.tools import Cluster, running_cluster, single_node, wait_raised
 from tests.helpers import serving
@@ -118,6 +121,19 @@ async def other(node: str, long_breaker_timeouts: None) -> AsyncIterator[mufakat
 def path(request: pytest.FixtureRequest) -> CallPath:
     """Each test runs twice: with the asyncio client, and with the blocking sockets of a sync client."""
     return CallPath(request.param)
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Any]]:
+    """The operation and the body of each request that a client sends through a WebSocket."""
+    requests, send = [], WebSocketLink._send
+
+    def record(link: WebSocketLink, number: int, data: bytes, **options: Any) -> None:
+        requests.append(tuple(msgspec.json.decode(data)[1:3]))
+        send(link, number, data, **options)
+
+    monkeypatch.setattr(WebSocketLink, "_send", record)
+    return requests
 
 
 @pytest.fixture

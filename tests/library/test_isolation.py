@@ -13,6 +13,7 @@ import mufakat.sync
 from mufakat import _isolation
 from mufakat.messages import Consumer
 from tests.helpers import eventually
+from tests.library.queue_tools import simulated
 from tests.library.scripted import LATE, ReceivedRequest, ScriptedNode, concurrently, given, scripted
 
 
@@ -186,6 +187,67 @@ async def test_requeues_grow_linearly_with_suspects_and_concurrency_recovers(mk,
 
         await queue.send_many([1] * count)
         await eventually(lambda: len(done) == 2 * count)
+
+
+async def crash_twice(mk: mufakat.Client, suspects: dict[str, int]) -> None:
+    """Sends this many messages to each queue, and lets two deliveries of each expire."""
+    await asyncio.gather(*(mk.queue(name).send_many([0] * count) for name, count in suspects.items()))
+    for _ in range(2):
+        bodies = ({"queue": name, "max": count, "visibility": 1} for name, count in suspects.items())
+        await asyncio.gather(*(mk.ask("queue.deq", body) for body in bodies))
+        await asyncio.sleep(3)
+
+
+@pytest.mark.long
+@pytest.mark.nightly_except("a suspect*", "one worker-10")
+@pytest.mark.parametrize("count", [10, 40])
+@pytest.mark.parametrize("kind", ["a suspect in each queue", "all suspects in one queue", "one worker"])
+@simulated
+async def test_work_after_crashes_grows_linearly_with_the_queues(cluster, mk, sent, kind, count):
+    names, running, peaks = [f"q{number}" for number in range(count)], [], []
+    await crash_twice(mk, {"q3": count} if kind == "all suspects in one queue" else dict.fromkeys(names, 1))
+
+    async def work(_: int) -> None:
+        assert mufakat.current_message().is_suspect
+        running.append(1)
+        await asyncio.sleep(0.1)
+        peaks.append(len(running))
+        running.pop()
+
+    async def deliveries() -> int:
+        stats = (mk.queue(name).stats() for name in names)
+        return sum(each["delivered_total"] for each in await asyncio.gather(*stats))
+
+    for queue in [mk.queues(names)] if kind == "one worker" else map(mk.queue, names):
+        queue.worker(work)
+    before = await deliveries()
+    async with concurrently(mk.run()):
+        await asyncio.sleep(count)
+
+    assert [1] * count == peaks
+    assert await deliveries() - before <= 4 * count
+    assert sum(operation == "queue.consume" for operation, _ in sent) <= (2 if kind == "one worker" else 4 * count)
+
+
+@pytest.mark.long
+@pytest.mark.nightly
+@simulated
+async def test_many_suspects_of_one_queue_do_not_starve_another_queue(cluster, mk):
+    done = []
+    await crash_twice(mk, {"crashed": 8})
+
+    async def work(name: object) -> None:
+        await asyncio.sleep(_isolation.TURN_SECONDS / 2)
+        done.append(name)
+
+    for name in ("crashed", "other"):
+        mk.queue(name).worker(work)
+    async with concurrently(mk.run()):
+        await asyncio.sleep(1)
+        await mk.queue("other").send("ordinary")
+        await asyncio.sleep(5 * _isolation.TURN_SECONDS)
+
+    assert done.index("ordinary") <= 3
 
 
 @pytest.mark.parametrize("reply", ["reply", "suspect reply"])

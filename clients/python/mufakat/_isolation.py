@@ -9,6 +9,9 @@ messages in the process, so all of them become suspects. Running each suspect al
 The suspect waits for running messages, and the consumers wait for the suspect. Both waits have a time limit,
 because one message may depend on another message in the same process.
 
+The paused consumers resume in *waves* of 1, 2, 4 and so on, and a further suspect begins the waves again. If all
+resumed at once, each suspect would cost a subscription and a delivery for each consumer.
+
 A consumer is *nested* while the handler of a running message reads from it. A nested consumer is never paused,
 because its handler would then wait for the suspect, while the suspect waits for that handler.
 """
@@ -17,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
@@ -31,6 +35,11 @@ from .errors import MufakatError
 LIMIT_SECONDS = 120.0
 #: Polling interval of the waits. Suspects are rare, and polling adds no cost to ordinary messages.
 POLL_SECONDS = 0.02
+#: A wave gets this many round trips to receive a suspect, before the next wave resumes.
+WAVE_ROUND_TRIPS = 3
+WAVE_SECONDS_MAX = 1.0
+#: The suspects of the latest wave may delay the other consumers for this time. Then those consumers go first.
+TURN_SECONDS = 10.0
 
 Received = TypeVar("Received")
 
@@ -70,16 +79,75 @@ def _is_running(message: Work | None) -> bool:
     return message is not None and message.is_entered and not message.has_ended and not message.lost
 
 
+class _Line:
+    """The consumers that wait for the end of a suspect. One timer resumes them in waves."""
+
+    def __init__(self, is_blocked: Callable[[], bool]) -> None:
+        self._is_blocked = is_blocked
+        self._waiting: OrderedDict[asyncio.Future[None], Member] = OrderedDict()
+        #: The consumers of the latest wave. They keep their place, because they may have further suspects.
+        self._wave: WeakSet[Member] = WeakSet()
+        self._wave_size = 1
+        self.wave_seconds: float = POLL_SECONDS
+        #: The event loop time at which the line was last empty, or a wave received no suspect.
+        self._advanced_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def on_suspect(self, member: Member) -> None:
+        self._wave.add(member)
+        self._wave_size = 1
+        if self._timer is not None:
+            self._timer.cancel()
+            self._resume_after(POLL_SECONDS)
+
+    async def wait(self, member: Member) -> None:
+        loop = asyncio.get_running_loop()
+        if self._timer is None:
+            self._advanced_s = loop.time()
+            self._resume_after(POLL_SECONDS)
+        turn = loop.create_future()
+        self._waiting[turn] = member
+        if member in self._wave and loop.time() - self._advanced_s < TURN_SECONDS:
+            self._waiting.move_to_end(turn, last=False)
+        try:
+            await turn
+        finally:
+            self._waiting.pop(turn, None)
+
+    def _resume_after(self, seconds: float) -> None:
+        self._timer = asyncio.get_running_loop().call_later(seconds, self._resume)
+
+    def _resume(self) -> None:
+        if not self._waiting:
+            self._timer, self._wave_size = None, 1
+        elif self._is_blocked():
+            # Polling is needed: isolation also ends on a timeout, or when the suspect is garbage-collected.
+            self._resume_after(POLL_SECONDS)
+        else:
+            if self._wave_size > 1:
+                self._advanced_s = asyncio.get_running_loop().time()
+            self._wave.clear()
+            for _ in range(min(self._wave_size, len(self._waiting))):
+                turn, member = self._waiting.popitem(last=False)
+                self._wave.add(member)
+                if not turn.done():
+                    turn.set_result(None)
+            self._wave_size *= 2
+            self._resume_after(self.wave_seconds)
+
+
 class Isolation:
     """Coordinates the consumers of one client."""
 
     def __init__(self) -> None:
+        #: The consumers that may receive messages or have unsettled ones. A paused consumer adds itself again.
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
         self.last_attempt: LastAttempt = LastAttempt()
         #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
         #: One timeout for each consumer that is waiting for messages. A new suspect makes them expire at once.
         self._waits: dict[asyncio.Timeout, None] = {}
+        self._line = _Line(lambda: self.is_active)
         self._is_preparing = False
         self._suspect: ref[Work] | None = None
         #: The event loop time at which the application received the suspect.
@@ -113,11 +181,10 @@ class Isolation:
         """True if the caller runs inside the handler of a running message of this client."""
         return any(isolation is self and _is_running(each()) for isolation, each in _ENTERED.get())
 
-    async def receive(self, receiving: Callable[[], Awaitable[Received]]) -> Received | None:
+    async def receive(self, member: Member, receiving: Callable[[], Awaitable[Received]]) -> Received | None:
         """Waits until no suspect runs, then awaits `receiving()`. Returns None if a new suspect interrupts that."""
-        # Polling is needed: isolation also ends on a timeout, or when the suspect is garbage-collected.
-        while self.is_active:  # noqa: ASYNC110
-            await asyncio.sleep(POLL_SECONDS)
+        while self.is_active:
+            await self._line.wait(member)
         wait = asyncio.timeout(None)
         try:
             async with wait:
@@ -130,7 +197,7 @@ class Isolation:
         finally:
             self._waits.pop(wait, None)
 
-    async def prepare(self, suspect: Work, round_trip: Callable[[], Awaitable[None]]) -> None:
+    async def prepare(self, receiver: Member, suspect: Work, round_trip: Callable[[], Awaitable[None]]) -> None:
         """Pauses the consumers and waits until the suspect may run.
 
         Args:
@@ -138,7 +205,9 @@ class Isolation:
                 acks are stored and will survive a crash, and that messages in transit to this client have arrived.
         """
         logger.warning("%r runs alone, because earlier deliveries of it ended without an ack or nack", suspect)
+        loop = asyncio.get_running_loop()
         self._is_preparing = True
+        self._line.on_suspect(receiver)
         try:
             waits, self._waits = self._waits, {}
             for wait in waits:
@@ -146,15 +215,20 @@ class Isolation:
             for member in tuple(self.members):
                 if not member.is_nested:
                     member.pause()
+                    if all(each.has_ended or each.lost for each in member.working):
+                        del self.members[member]
             with suppress(TimeoutError, MufakatError):
                 async with asyncio.timeout(LIMIT_SECONDS * suspect.delivery):
                     await self._wait_idle(suspect)
+                    sent_s = loop.time()
                     await round_trip()
+                    seconds = POLL_SECONDS + WAVE_ROUND_TRIPS * (loop.time() - sent_s)
+                    self._line.wave_seconds = min(seconds, WAVE_SECONDS_MAX)
                     if self.returning:
                         await asyncio.wait(set(self.returning))
         finally:
             self._is_preparing = False
-        self._suspect, self._since_s = ref(suspect), asyncio.get_running_loop().time()
+        self._suspect, self._since_s = ref(suspect), loop.time()
 
     async def _wait_idle(self, suspect: Work) -> None:
         while not suspect.lost:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 from collections import deque
 from collections.abc import Mapping
 from functools import partial
@@ -14,6 +13,7 @@ from weakref import WeakSet
 
 import msgspec
 
+from .._arguments import CONCURRENCY_MAX
 from .._client_base import ClientBase, Holder
 from .._connection.calls import Calls
 from .._connection.link import deliveries_in
@@ -21,7 +21,7 @@ from .._connection.subscription import Subscription
 from .._isolation import Isolation
 from .._values import as_type
 from ..backoff import Backoff
-from ..errors import OutcomeUnknown, Unavailable
+from ..errors import MufakatError, OutcomeUnknown, Unavailable
 from .message import RETRY, Message, reason_of
 from .source import Source
 
@@ -70,13 +70,14 @@ class Consumer(Holder):
         self._count = 0
         #: Maximum number of messages to request at once. When a suspect arrives, the buffered messages are requeued
         #: and this limit drops to 1. It grows by 1 per taken message, so that a further suspect requeues only a few.
-        self._window = sys.maxsize
-        #: Number of further messages that the consumer has room for, but has not requested because of `_window`.
-        #: It is negative while the node has more credit than `resize` has left room for.
-        self._withheld = 0
+        self._window = CONCURRENCY_MAX
+        #: Number of messages that the node may still push, including those that the subscription has buffered.
+        self._granted = 0
+        #: True until the program first requests a message, and again after `pause`. The node then gets no credit.
+        self._is_paused = True
         #: True if the latest message was requested from inside the handler of another message.
         self.is_nested: bool = False
-        self._has_hinted = self._is_closed = False
+        self._has_hinted = False
         #: True while the program is waiting for the next message, which then bypasses the buffer.
         self._is_awaited = False
         self._loop = asyncio.get_running_loop()
@@ -86,8 +87,6 @@ class Consumer(Holder):
         body = {**self.source.fields, "visibility": visibility, "consumer": client.name}
         self._subscription = Subscription(self.calls, "queue.consume", lambda: body, self._credit, self.on_late)
         client.holders[self] = None
-        if self.is_subscribed:
-            self.isolation.members[self] = None
 
     async def next(self, kind: Any) -> Message[Any]:
         """Returns the next message. Messages whose payload is not of type `kind` become dead letters."""
@@ -108,7 +107,7 @@ class Consumer(Holder):
     async def _next(self, kind: Any) -> Message[Any]:
         while True:
             self.is_nested = self.isolation.is_in_handler
-            receive = self._wait if self.is_nested else partial(self.isolation.receive, self._wait)
+            receive = self._wait if self.is_nested else partial(self.isolation.receive, self, self._wait)
             message = self._waiting.popleft() if self._waiting else await receive()
             if message is None or message.lost:
                 continue
@@ -138,16 +137,25 @@ class Consumer(Holder):
         """Waits until the suspect can run alone. Returns False if it was cancelled or requeued in the meantime."""
         self.is_nested = False
         try:
-            await self.isolation.prepare(suspect, suspect.renew)
+            await self.isolation.prepare(self, suspect, suspect.renew)
         except BaseException:
             self._return(suspect)
             raise
         return not suspect.lost
 
     async def _wait(self) -> Message[Any]:
+        if self._is_paused:
+            self._is_paused = False
+            self.isolation.members[self] = None
+            self._grant()
         self._is_awaited = True
         try:
-            return self._receive(await self._subscription.next())
+            event = await self._subscription.next()
+            self._granted -= 1
+            return self._receive(event)
+        except MufakatError:
+            self._unsubscribe()
+            raise
         finally:
             self._is_awaited = False
 
@@ -173,8 +181,12 @@ class Consumer(Holder):
 
         A suspect message is returned alone. While a suspect is running, this call may block longer than `wait`.
         """
-        self.isolation.members[self] = None
-        messages = await self.isolation.receive(lambda: self.take(Any, min(count, self._window), wait)) or []
+
+        async def take() -> list[Message[Any]]:
+            self.isolation.members[self] = None
+            return await self.take(Any, min(count, self._window), wait)
+
+        messages = await self.isolation.receive(self, take) or []
         suspects = [message for message in messages if message.is_suspect]
         kept = [] if self.isolation.is_active else suspects[:1] or messages
         if kept is not messages:
@@ -204,36 +216,41 @@ class Consumer(Holder):
         A node keeps the credit that it already has. So a lower capacity takes effect as messages are settled.
         """
         assert self.is_subscribed, "only a subscription has a capacity"
-        change, self._concurrency = concurrency - self._concurrency, concurrency
-        self._add_room(change)
+        self._concurrency = concurrency
+        self._grant()
 
     def resize_to_one_more(self) -> None:
         """Makes room for one message in addition to the unsettled ones."""
         self.resize(self._count + 1)
 
-    def _add_room(self, count: int) -> None:
-        """Passes new room to the node as credit, unless the node has too much. `count` may be negative."""
-        credit = max(count + min(self._withheld, 0), 0)
-        self._withheld += count - credit
-        if credit:
-            self._subscription.allow(credit)
-
     def close(self) -> None:
         """Unsubscribes and requeues the buffered messages. Messages in progress are still extended."""
-        self._is_closed = True
+        self._unsubscribe()
         self.pause()
         self._stop_timer_if_finished()
 
     def pause(self) -> None:
         """Requeues the buffered messages, and receives no more until the program requests the next one."""
-        self._window = 1
-        self._waiting.extend(map(self._receive, self._subscription.close()))
+        self._window, self._is_paused = 1, True
+        self._buffer_events()
+        # A subscription without credit delivers nothing. It stays, because a new one would resend a list of queues.
+        if self._granted:
+            self._unsubscribe()
         while self._waiting:
             self._return(self._waiting.popleft())
 
+    def _buffer_events(self) -> None:
+        events = self._subscription.drain()
+        self._granted -= len(events)
+        self._waiting.extend(map(self._receive, events))
+
+    def _unsubscribe(self) -> None:
+        self._is_paused, self._granted = True, 0
+        self._waiting.extend(map(self._receive, self._subscription.close()))
+
     def on_ended(self) -> None:
         self._count -= 1
-        self._add_room(1)
+        self._grant()
         self._stop_timer_if_finished()
 
     def on_forgotten(self) -> None:
@@ -281,16 +298,21 @@ class Consumer(Holder):
 
     def _credit(self) -> int:
         """Returns the number of messages that a node may push on a new subscription. It is at most `_window`."""
-        credit = min(self._capacity(), self._window)
-        self._withheld = self._concurrency - self._count - credit
-        return credit
+        self._granted = 0 if self._is_paused else min(self._capacity(), self._window)
+        return self._granted
+
+    def _grant(self) -> None:
+        """Gives the node credit for the free capacity."""
+        credit = min(self._concurrency - self._count, self._window - len(self._waiting)) - self._granted
+        if credit > 0 and not self._is_paused:
+            self._granted += credit
+            self._subscription.allow(credit)
 
     def _begin(self, message: Message[Any]) -> Message[Any]:
         self.working.add(message)
         self._window += 1
-        if self._withheld > 0 and (self.is_nested or not message.is_suspect):
-            self._withheld -= 1
-            self._subscription.allow(1)
+        if self._window <= self._concurrency and (self.is_nested or not message.is_suspect):
+            self._grant()
         if self._timer is None:
             self._extend_later()
         return message
@@ -307,25 +329,20 @@ class Consumer(Holder):
         if self.calls.nodes.is_closed:
             return
         if not self._is_awaited:
-            self._waiting.extend(map(self._receive, self._subscription.drain()))
+            self._buffer_events()
         kept = [each for each in (*self.working, *self._waiting) if each.is_held]
         now_s = self._loop.time()
         if due := [each for each in kept if not only_due or each.renew_at_s <= now_s]:
             for each in due:
                 each.renew_at_s = inf
             self.client.background.start(self._extend(due), f"mufakat extends messages of {self.source}")
-        if kept or (self._takes_more and not self._is_awaited):
+        if kept or not (self._is_paused or self._is_awaited):
             # Keep the timer running. Messages that arrive while the program is busy must be extended, too.
             self._extend_later()
 
-    @property
-    def _takes_more(self) -> bool:
-        """True if the node may still push messages."""
-        return self.is_subscribed and not self._is_closed
-
     def _stop_timer_if_finished(self) -> None:
         """Cancels the timer of a finished consumer. Otherwise the timer could keep it in memory for hours."""
-        if not self._count and not self._takes_more:
+        if not self._count and self._is_paused:
             self._end_timer()
 
     def _end_timer(self) -> None:
