@@ -113,7 +113,7 @@ class Calls:
             undo: called with a response that arrives after the call was cancelled, for example to release a lock.
             each: the timeout of one attempt, in addition to `wait`. After a timeout, the next node is tried. By
                 default, the call stays with a slow node until that node fails or is silent.
-            final: error reasons that are not retried, although a later attempt might succeed.
+            final: error reasons or details that are not retried, although a later attempt might succeed.
             first: the attempt that the caller has already made with `key`. Its time counts against the timeout.
 
         Raises:
@@ -219,7 +219,7 @@ class Calls:
                             # The deadline would cut off the next response, and so make the outcome unknown.
                             left_s -= tried.took_s + LATE_SECONDS
                         pause_s = _pause_s(attempt, tried, left_s)
-                        if pause_s is None or tried.error.reason in final:
+                        if pause_s is None or tried.error.reason in final or tried.error.detail in final:
                             break
                         # A sync client cancels the calls that outlast its close, which would hide their outcome.
                         await self.nodes.wait_closed(pause_s)
