@@ -19,7 +19,7 @@ WITH_ASYNCIO = {
     "Message": {"end_by", "end_through", "fail", "on_entered", "on_lost", "renew", "renew_through"},
 }
 
-SHARED = ("Client", "Lock", "Held", "Queue", "Message", "DeadLetters", "Cache")
+SHARED = ("Client", "Lock", "Held", "Queue", "Queues", "Message", "DeadLetters", "Cache")
 
 
 def surface(kind: type) -> dict[str, object]:

@@ -328,7 +328,7 @@ def _moment(at: datetime) -> str:
 
 
 class Worker(Generic[Arguments]):
-    """Calls a function with the payload of each message. `Queue.worker` creates it.
+    """Calls a function with the payload of each message. `Queue.worker` or `Queues.worker` creates it.
 
     A message is acknowledged when the function returns. If the function raises, the message is redelivered after a
     delay, or becomes a dead letter after the last attempt. A function without `async` runs in a thread. Calling the

@@ -130,6 +130,7 @@ class Run:
         await asyncio.Event().wait()
 
     async def _warn_of_lower_limit(self, handler: Handler) -> None:
+        # A set would need a request for each queue. `_attempt` still reports each message that reaches the limit.
         if handler.retry is None or handler.retry.max_attempts is None or not handler.source.is_single:
             return
         # `_receive` reports an unreachable cluster or a missing permission.
