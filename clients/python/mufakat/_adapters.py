@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from ._client_base import ClientBase
+from ._consuming.source import Source
 from .errors import MufakatError
 from .messages import Message, reason_of
 
@@ -61,7 +62,7 @@ def decoded(message: Message[Any], decode: Callable[[Any], Decoded], client: Cli
         return None
 
 
-async def pause_after(error: MufakatError, queue: str, client: ClientBase) -> None:
+async def pause_after(error: MufakatError, source: Source | str, client: ClientBase) -> None:
     """Logs a temporary error and sleeps before the caller retries. Raising it could abort a worker's running tasks.
 
     Raises:
@@ -69,7 +70,8 @@ async def pause_after(error: MufakatError, queue: str, client: ClientBase) -> No
     """
     if error.reason in ("unauthenticated", "forbidden") or client.calls.nodes.is_closed:
         raise error
-    logger.warning("cannot receive from queue %r, will retry: %s", queue, error)
+    queues = repr(source) if isinstance(source, str) else source
+    logger.warning("cannot receive from queue %s, will retry: %s", queues, error)
     await asyncio.sleep(PAUSE_SECONDS)
 
 

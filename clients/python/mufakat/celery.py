@@ -35,12 +35,13 @@ import mufakat
 from . import sync
 from ._adapters import acknowledge
 from ._celery.address import client_of, with_token, without_token
-from ._celery.prefetch import Prefetcher, Waker
+from ._celery.prefetch import Prefetcher, Waker, take_one
 from ._celery.routing import Declarations, RoutingChannel
 from ._celery.settling import Settler
 from ._celery.transient import CACHE_REPLY_SUFFIX, Mailbox, TransientMessage, is_reply_queue, is_result_queue, publish
 from ._connection.link import Unreachable
-from .errors import OutcomeUnknown, Overloaded, Refused, Unavailable
+from ._consuming.source import Source
+from .errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 from .messages import END_SECONDS, Message
 
 TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
@@ -93,60 +94,76 @@ class Channel(RoutingChannel):
         self._transport = connection
         #: The errors of failed tasks by delivery tag, until Celery settles their messages.
         self._failures: dict[str, str] = {}
-
-    @cached_property
-    def _prefetcher(self) -> Prefetcher:
-        return Prefetcher(self._transport.site, self._transport.visibility, self._transport.wake)
+        #: The subscription. It starts with the next `drain_events`, so that many changes of the queues share one.
+        self._prefetcher: Prefetcher | None = None
+        #: The end of the previous subscription.
+        self._unsubscribing: Future[None] | None = None
+        #: The tags of the unacknowledged messages that the subscription does not count, because it did not get them.
+        self._others: set[str] = set()
 
     @cached_property
     def _settler(self) -> Settler:
-        return Settler(self._transport.site, self._transport.wake)
+        return Settler(self._transport.site)
 
     def has_delivered(self) -> bool:
         """Delivers one buffered message and returns True. If the buffer is empty, requests more and returns False."""
-        if not self._active_queues:
+        prefetcher = self._prefetcher or self._subscribe()
+        if prefetcher is None:
             return False
-        taken = self._prefetcher.next()
-        if taken is None:
-            room = self.qos.can_consume_max_estimate()
-            # Unconfirmed acks use the prefetch limit, so that a worker cannot outrun them. Some are exempt, because
-            # the next request can then share their commit.
-            unconfirmed = max(0, self._settler.count_pending() - self.qos.prefetch_count // 2)
-            self._prefetcher.ask(inf if room is None else room - unconfirmed)
-            return False
-        self._transport.deliver(taken)
-        return True
+        if taken := prefetcher.next():
+            self._transport.deliver(taken)
+            return True
+        limit = self.qos.prefetch_count
+        try:
+            prefetcher.ask(max(limit - len(self._others), 0) if limit else None)
+        except MufakatError:
+            self.stop_fetching()
+            raise
+        return False
+
+    def _subscribe(self) -> Prefetcher | None:
+        transport = self._transport
+        queues = [transport.prefix + each for each in self._active_queues if not transport.is_transient(each)]
+        if queues:
+            self._others = {tag for tag in self.qos.unacknowledged() if tag in transport.taken}
+            source = Source(tuple(dict.fromkeys(queues)))
+            self._prefetcher = Prefetcher(transport.site, source, transport.visibility, transport.wake)
+        return self._prefetcher
 
     def stop_fetching(self) -> None:
-        """Stops fetching, and requeues the buffered messages."""
-        for queue in self._active_queues:
-            if not self._transport.is_transient(queue):
-                self._give_back(queue)
+        """Ends the subscription, and requeues the buffered messages."""
+        prefetcher, self._prefetcher = self._prefetcher, None
+        if prefetcher is not None and self._transport.is_own:
+            self._unsubscribing = prefetcher.close()
+            self._transport.wake()
 
     def close(self) -> None:
         # A forked child must not requeue the messages of its parent.
         if self._transport.is_own:
             super().close()
-            # The process may exit next. A channel that has never received needs no prefetcher.
-            late = [self._prefetcher.requeue_late()] if "_prefetcher" in vars(self) else []
+            # The process may exit next.
             ending = self._settler.pending.copy() if "_settler" in vars(self) else ()
-            wait((*ending, *late), END_SECONDS)
+            wait(filter(None, (*ending, self._unsubscribing)), END_SECONDS)
 
     # Messages
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], Any], consumer_tag: str, **options: Any
     ) -> None:
+        is_transient = self._transport.is_transient(queue)
+
         def deliver(message: Any) -> Any:
             if no_ack:
                 self._begin_end(message.delivery_tag, acknowledge)
+            elif is_transient:
+                self._others.add(message.delivery_tag)
             return callback(message)
 
         super().basic_consume(queue, no_ack, deliver, consumer_tag, **options)
-        if self._transport.is_transient(queue):
+        if is_transient:
             self._transport.listen(queue)
         else:
-            self._prefetcher.add(self._transport.prefix + queue)
+            self.stop_fetching()
             self._transport.wake()
 
     def basic_cancel(self, consumer_tag: str) -> None:
@@ -157,12 +174,14 @@ class Channel(RoutingChannel):
         if self._transport.is_transient(queue):
             self._transport.stop_listening(queue)
         else:
-            self._give_back(queue)
+            self.stop_fetching()
 
     def basic_get(self, queue: str, no_ack: bool = False, **options: Any) -> Any:
         message = super().basic_get(queue, no_ack, **options)
         if no_ack and message is not None:
             self._end(message.delivery_tag, acknowledge)
+        elif message is not None:
+            self._others.add(message.delivery_tag)
         return message
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
@@ -204,11 +223,6 @@ class Channel(RoutingChannel):
         """Requeues an unacknowledged message when the channel closes."""
         self._begin_end(message.delivery_tag, lambda taken: taken.give_back())
 
-    def _give_back(self, queue: str) -> None:
-        if self._transport.is_own:
-            for taken in self._prefetcher.remove(self._transport.prefix + queue):
-                self._settler.add(taken.give_back())
-
     def _end(self, tag: str, end: End) -> None:
         ending = self._begin_end(tag, end)
         if ending is not None and not self._transport.is_in_loop:
@@ -216,17 +230,20 @@ class Channel(RoutingChannel):
 
     def _begin_end(self, tag: str, end: End) -> Future[None] | None:
         taken = self._transport.taken.pop(tag, None)
+        if tag in self._others:
+            self._others.remove(tag)
+            self._transport.wake()
         # The message may already have been requeued when its channel was closed.
         return None if taken is None else self._settler.add(end(taken))
 
     # Queues
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:
-        is_transient, stored = self._transport.is_transient(queue), self._transport.prefix + queue
-        taken = self._transport.take_transient(queue) if is_transient else self._prefetcher.get(stored)
+        transport = self._transport
+        taken = transport.take_transient(queue) if transport.is_transient(queue) else transport.take(queue)
         if taken is None:
             raise Empty
-        return self._transport.tagged(taken)
+        return transport.tagged(taken)
 
     def _put(self, queue: str, message: Mapping[str, Any], *, is_exclusive: bool = False, **options: Any) -> None:
         properties = message["properties"]
@@ -380,6 +397,9 @@ class Transport(virtual.Transport):
         """Wakes `drain_events` or the worker's event loop."""
         if self._waker is not None:
             self._waker.notify()
+
+    def take(self, queue: str) -> Message[Any] | None:
+        return self.site.begin(lambda client: take_one(client, self.prefix + queue, self.visibility)).result()
 
     def deliver(self, taken: Taken) -> None:
         queue = taken.queue if isinstance(taken, TransientMessage) else taken.queue.removeprefix(self.prefix)

@@ -22,7 +22,7 @@ class Ack:
 @pytest.fixture
 def settler(nowhere):
     with mufakat.sync.connect(nowhere) as client:
-        yield settling.Settler(client, lambda: None)
+        yield settling.Settler(client)
 
 
 def test_acks_during_a_request_share_the_next_batch(settler, monkeypatch):
@@ -32,7 +32,7 @@ def test_acks_during_a_request_share_the_next_batch(settler, monkeypatch):
     second, third = Ack(settler), Ack(settler)
 
     assert first.batch is not second.batch is third.batch
-    assert (settler.count_pending(), second.sent.done()) == (3, False)
+    assert (len(settler.pending), second.sent.done()) == (2, False)
     for each in (first, second, third):
         each.sent.result(10)
         each.answer.set_result(None)
@@ -47,17 +47,3 @@ def test_unanswered_ack_does_not_hold_back_the_next(settler):
     second.batch.result(10)
     assert not first.batch.done()
     first.answer.set_result(None)
-
-
-def test_a_batch_may_end_while_another_thread_reads_the_pending_batches(settler):
-    """Without the GIL, another thread can run between two steps of `tuple(dict.values())`."""
-
-    class Interrupted(dict):
-        def values(self):
-            for each in super().values():
-                self.clear()
-                yield each
-
-    settler.pending = Interrupted({Future(): [None]})
-
-    assert settler.count_pending() == 1

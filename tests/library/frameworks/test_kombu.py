@@ -131,9 +131,7 @@ def test_prefetch_limit_applies_across_all_queues(url, key, mk, queues, prefetch
     assert 6 * queues == total("delivered_total")
 
 
-@pytest.mark.long
 def test_every_queue_is_served_promptly_with_a_prefetch_of_one(url, key):
-    """Empty queues are polled in round-robin order."""
     consumed = queues_of(key, 3)
     messages: list[Message] = []
     with (
@@ -143,7 +141,7 @@ def test_every_queue_is_served_promptly_with_a_prefetch_of_one(url, key):
     ):
         for queue in consumed * 2:
             with pytest.raises(TimeoutError):
-                connection.drain_events(timeout=0.1)
+                connection.drain_events(timeout=0)
             publish(other, [queue], 1)
             connection.drain_events(timeout=5)
             messages.pop().ack()

@@ -1,25 +1,19 @@
-"""Prefetches messages from the queues of one Celery channel.
+"""Receives the messages of one Celery channel, through one subscription to all its queues.
 
-Each queue waits in a *wait list* until there is capacity to poll it. The poll puts the messages that it receives into
-a buffer, from which Celery takes them. Then the queue waits for its next poll.
-
-The capacity is Celery's prefetch limit. Requested, buffered and delivered messages all count against that limit.
-If the free capacity is smaller than the number of queues, the queues are polled in round-robin order.
+The client's thread puts the messages into a buffer, from which Celery takes them. Requested, buffered and delivered
+messages all count against the subscription's capacity. Each ack makes room for the next message.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from _thread import RLock
 from base64 import b64decode
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial
-from math import inf
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 
 import msgspec
 
@@ -28,13 +22,9 @@ import mufakat
 from .. import sync
 from .._adapters import decoded, pause_after
 from .._arguments import seconds
+from .._consuming.source import Source
 from ..errors import MufakatError
-from ..messages import END_SECONDS, Consumer
-
-#: Duration of one long poll.
-WAIT_SECONDS = 60.0
-#: Duration of a poll while other queues are waiting to be polled.
-SHORT_POLL_SECONDS = 0.1
+from ..messages import END_SECONDS, Consumer, Message
 
 
 class Waker:
@@ -65,135 +55,92 @@ class Waker:
         self._writer.close()
 
 
-class Poll(NamedTuple):
-    """A pending request for messages of one queue."""
-
-    #: Resolves to True if the queue was empty.
-    answer: Future[bool]
-    #: Maximum number of messages that the request can return.
-    messages: int
-    #: True if the request is a long poll.
-    is_long: bool
-
-
 class Prefetcher:
-    """Fetches messages from the queues of one channel. Calls `notify` whenever a request finishes."""
+    """Subscribes to a fixed set of queues. Calls `notify` when the buffer has new messages, or after an error."""
 
-    def __init__(self, site: sync.Client, visibility: float | None, notify: Callable[[], None]) -> None:
+    def __init__(
+        self, site: sync.Client, source: Source, visibility: float | None, notify: Callable[[], None]
+    ) -> None:
+        visibility = None if visibility is None else seconds(visibility, "visibility", above=True)
         self._site = site
-        self._visibility = visibility
         self._notify = notify
-        #: The wait list of queues, least recently polled first. The value is True if the last poll was empty.
-        self._wait_list: dict[str, bool] = {}
-        self._polls: dict[str, Poll] = {}
-        self._buffer: deque[mufakat.Message[Any]] = deque()
-        #: Ensures that no message is buffered for a queue that is being removed from the wait list.
-        #: gevent does not replace this class, so the lock works between a greenlet and the client's thread.
-        self._lock = RLock()
-        self._consumers: dict[str, Consumer] = {}
-        #: The tasks of the polls, including cancelled polls. Only the client's thread uses this set.
-        self._polling: set[asyncio.Task[Any]] = set()
+        self._buffer: deque[Message[Any]] = deque()
+        #: The latest argument of `ask`. None becomes 0 when its message arrives.
+        self._capacity: int | None = 0
+        #: Only the client's thread uses these. That thread starts `_receive` before the other coroutines.
+        self._consumer: Consumer
+        self._task: asyncio.Task[Any]
+        self._receiving = site.begin(lambda client: self._receive(client, source, visibility))
+        self._receiving.add_done_callback(lambda _: notify())
 
-    def add(self, queue: str) -> None:
-        self._wait_list.setdefault(queue, False)
+    def next(self) -> Message[Any] | None:
+        """Returns a buffered message. Skips those that the cluster has requeued or cancelled in the meantime."""
+        while self._buffer:
+            if not (message := self._buffer.popleft()).lost:
+                return message
+        return None
 
-    def remove(self, queue: str) -> list[mufakat.Message[Any]]:
-        """Stops consuming from the queue, and returns its buffered messages."""
-        with self._lock:
-            self._wait_list.pop(queue, None)
-            left = [each for each in self._buffer if each.queue == queue]
-            for each in left:
-                self._buffer.remove(each)
-        if queue in self._polls:
-            self._polls.pop(queue).answer.cancel()
-        return left
+    def ask(self, capacity: int | None) -> None:
+        """Sets the maximum number of unsettled messages. Raises `MufakatError` if access to a queue is denied.
 
-    def requeue_late(self) -> Future[None]:
-        """Returns a future that ends once the messages that crossed the cancellation of a poll are requeued."""
+        None requests one more message. Unlimited credit would move a whole backlog into the buffer of one program.
+        """
+        if self._receiving.done():
+            self._receiving.result()
+        if capacity != self._capacity:
+            self._capacity = capacity
+            self._site.begin(self._resize)
 
-        async def wait(client: mufakat.Client) -> None:
-            if self._polling:
-                await asyncio.wait(self._polling, timeout=END_SECONDS)
-            await client.wait_requests(END_SECONDS)
+    def close(self) -> Future[None]:
+        """Unsubscribes. The future ends once the buffered messages, and those in transit, are requeued."""
+        return self._site.begin(self._close)
 
-        return self._site.begin(wait)
-
-    def next(self) -> mufakat.Message[Any] | None:
-        return self._buffer.popleft() if self._buffer else None
-
-    def get(self, queue: str) -> mufakat.Message[Any] | None:
-        """Fetches one message without waiting. The queue need not be in the wait list."""
-
-        async def take(client: mufakat.Client) -> mufakat.Message[Any] | None:
-            while (message := await client.queue(queue, visibility=self._visibility).take()) is not None:
-                if decoded(message, _checked_envelope, client):
-                    return message
-            return None
-
-        return self._site.begin(take).result()
-
-    def ask(self, capacity: float) -> None:
-        """Requests more messages. `capacity` is the number of further messages that the channel may deliver."""
-        self._collect()
-        free = capacity - len(self._buffer) - sum(poll.messages for poll in self._polls.values())
-        waiting = [queue for queue in self._wait_list if queue not in self._polls]
-        poll_count = int(min(max(free, 0), len(waiting)))
-        chosen, left = waiting[:poll_count], waiting[poll_count:]
-        if left:
-            for poll in self._polls.values():
-                # Cancel idle long polls, to free their capacity for the waiting queues.
-                if poll.is_long:
-                    poll.answer.cancel()
-        # Request one message from each chosen queue. The queues whose last poll had messages share the rest of the
-        # capacity. A queue whose last poll was empty gets a long poll, unless some queue is still waiting for a poll.
-        full = sum(not self._wait_list[queue] for queue in chosen)
-        more = int(free - poll_count) // full if full and free < inf else 0
-        short_wait = SHORT_POLL_SECONDS if all(self._wait_list[queue] for queue in left) else 0.0
-        for queue in chosen:
-            if self._wait_list[queue]:
-                self._begin(queue, 1, short_wait if left else WAIT_SECONDS)
-            else:
-                self._begin(queue, 1 + more, short_wait)
-
-    def _begin(self, queue: str, count: int, wait: float) -> None:
-        self._wait_list[queue] = self._wait_list.pop(queue)
-        answer = self._site.begin(partial(self._take, queue, count, wait))
-        self._polls[queue] = Poll(answer, count, wait == WAIT_SECONDS)
-        answer.add_done_callback(lambda _: self._notify())
-
-    def _collect(self) -> None:
-        """Collects finished requests. Raises `MufakatError` if the cluster denies access to a queue."""
-        for queue, poll in tuple(self._polls.items()):
-            if poll.answer.done():
-                del self._polls[queue]
-                self._wait_list[queue] = poll.answer.cancelled() or poll.answer.result()
-
-    async def _take(self, queue: str, count: int, wait: float, client: mufakat.Client) -> bool:
-        """Fetches messages into the buffer. Returns True if the queue was empty."""
+    async def _receive(self, client: mufakat.Client, source: Source, visibility: float | None) -> None:
         task = asyncio.current_task()
         assert task is not None, "a coroutine always runs in a task"
-        self._polling.add(task)
-        task.add_done_callback(self._polling.discard)
-        try:
-            received = await self._consumer(queue, client).take_to_run(count, wait)
-        except MufakatError as error:
-            await pause_after(error, queue, client)
-            return True
-        taken = [message for message in received if decoded(message, _checked_envelope, client)]
-        with self._lock:
-            is_wanted = queue in self._wait_list
-            if is_wanted:
-                self._buffer.extend(taken)
-        if not is_wanted:
-            for message in taken:
-                client.background.start(message.give_back(), f"mufakat requeues {message!r}")
-        return not received
+        self._task, self._consumer = task, Consumer(client, source, visibility, 1)
+        await self._resize(client)
+        # The channel's previous subscription may still be requeuing messages, which must keep their order.
+        await client.wait_requests(END_SECONDS)
+        while True:
+            try:
+                message = await self._consumer.next_to_run()
+            except MufakatError as error:
+                await pause_after(error, source, client)
+                continue
+            if decoded(message, _checked_envelope, client):
+                self._add(message)
 
-    def _consumer(self, queue: str, client: mufakat.Client) -> Consumer:
-        if queue not in self._consumers or self._consumers[queue].calls is not client.calls:
-            visibility = None if self._visibility is None else seconds(self._visibility, "visibility", above=True)
-            self._consumers[queue] = Consumer(client, queue, visibility, 0)
-        return self._consumers[queue]
+    def _add(self, message: Message[Any]) -> None:
+        if self._capacity is None:
+            self._capacity = 0
+            self._consumer.resize(0)
+        self._buffer.append(message)
+        if len(self._buffer) <= 1:
+            # Buffer the rest of the batch first. Otherwise the threads would switch for each message.
+            self._task.get_loop().call_soon(self._notify)
+
+    async def _resize(self, client: mufakat.Client) -> None:
+        if (capacity := self._capacity) is None:
+            self._consumer.resize_to_one_more()
+        else:
+            self._consumer.resize(capacity)
+
+    async def _close(self, client: mufakat.Client) -> None:
+        self._task.cancel()
+        self._consumer.close()
+        while message := self.next():
+            client.background.start(message.give_back(), f"mufakat requeues {message!r}")
+        await asyncio.wait({self._task})
+        await client.wait_requests(END_SECONDS)
+
+
+async def take_one(client: mufakat.Client, queue: str, visibility: float | None) -> Message[Any] | None:
+    """Receives one message, without a subscription and without waiting."""
+    while (message := await client.queue(queue, visibility=visibility).take()) is not None:
+        if decoded(message, _checked_envelope, client):
+            return message
+    return None
 
 
 class _Properties(msgspec.Struct):

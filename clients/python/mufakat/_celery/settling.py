@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from _thread import RLock
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from concurrent.futures import Future
 from functools import partial
 from typing import Any
@@ -24,22 +24,16 @@ Batch = list[Coroutine[Any, Any, object]]
 
 
 class Settler:
-    """Calls `notify` whenever a batch has ended."""
-
-    def __init__(self, site: sync.Client, notify: Callable[[], None]) -> None:
+    def __init__(self, site: sync.Client) -> None:
         self._site = site
-        self._notify = notify
         #: The batches that the cluster has not confirmed yet. The client's thread removes them, so iterate a copy.
-        self.pending: dict[Future[None], Batch] = {}
+        self.pending: set[Future[None]] = set()
         #: The batch that still takes settlements.
         self._open: tuple[Future[None], Batch] | None = None
         #: gevent does not replace this class, so the lock works between a greenlet and the client's thread.
         self._lock = RLock()
         #: The requests of the latest batch. Only the client's thread uses them.
         self._sent: list[asyncio.Task[object]] = []
-
-    def count_pending(self) -> int:
-        return sum(map(len, self.pending.copy().values()))
 
     def add(self, end: Coroutine[Any, Any, object]) -> Future[None]:
         """Returns the future of the settlement's batch. The request continues if the caller stops waiting."""
@@ -49,8 +43,9 @@ class Settler:
                 return self._open[0]
             batch = [end]
             ending = self._site.begin(partial(self._send, batch))
-            self._open, self.pending[ending] = (ending, batch), batch
-        ending.add_done_callback(self._on_ended)
+            self._open = ending, batch
+            self.pending.add(ending)
+        ending.add_done_callback(self.pending.discard)
         return ending
 
     async def _send(self, batch: Batch, client: mufakat.Client) -> None:
@@ -60,7 +55,3 @@ class Settler:
             self._open = None
         self._sent = [client.background.start(end, "mufakat settles a message") for end in batch]
         await asyncio.wait(self._sent)
-
-    def _on_ended(self, ending: Future[None]) -> None:
-        del self.pending[ending]
-        self._notify()
