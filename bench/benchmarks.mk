@@ -15,8 +15,9 @@ bench-peers: $(DEV)  ## compare with others (needs Go): ONLY=etcd|NATS|Redis|Rab
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(ROWS),--rows "$(ROWS)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
 
-bench-python: $(DEV)  ## compare with redis-py and Celery: ONLY=library|jobs SYSTEM=name RUNS=n SECONDS=n CHECKOUT=path
+bench-python: $(DEV)  ## compare with redis-py and Celery: ONLY=library|jobs SYSTEM=name RUNS=n SECONDS=n QUEUES=n BASE=commit
 	@$(BIN)/python -m bench.python $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
+		$(if $(QUEUES),--queues $(QUEUES)) $(if $(BASE),--base "$(BASE)") \
 		$(if $(SYSTEM),--system "$(SYSTEM)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
 
 bench-busy: $(DEV)  ## compare with etcd on a busy host (about 15 minutes): ONLY=pauses|loops|idle|killed|sharers|frozen RUNS=n
@@ -52,8 +53,8 @@ bench-calls: $(DEV)  ## count the nodes' Python function calls per request: BASE
 bench-memory: $(DEV)  ## measure the bytes per lock, queued message and cache key
 	$(BIN)/python -m bench.costs.memory
 
-bench-width: $(DEV)  ## measure 10,000 idle queues, consumers and watches, and a failover of 40,000 locks: ONLY=items|locks
-	@$(BIN)/python -m bench.costs.width $(if $(ONLY),--only $(ONLY))
+bench-width: $(DEV)  ## measure 10,000 idle items, a failover of 40,000 locks, and workers of many queues: ONLY=items|locks|sets
+	@$(BIN)/python -m bench.costs.width $(if $(ONLY),--only $(ONLY)) $(if $(RUNS),--rounds $(RUNS))
 
 bench-bounds: $(DEV)  ## measure work that could block a node: the next three targets
 	@status=0; for each in scripts entries rounds; do \

@@ -1,6 +1,8 @@
 """Measures what many idle queues, consumers and watches cost a node, and whether many locks survive a failover.
 
-python -m bench.costs.width [--only items|locks] [--count 10000] [--locks 40000]      (`make bench-width`)
+The part `sets` measures workers of many queues.
+
+python -m bench.costs.width [--only items|locks|sets] [--count 10000] [--locks 40000]      (`make bench-width`)
 """
 
 import argparse
@@ -13,6 +15,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import mufakat
+from bench.costs import sets
 from bench.costs.memory import resident_bytes
 from bench.cpu_time import seconds_used
 from bench.formats import table
@@ -123,14 +126,18 @@ async def lost_locks(nodes: Nodes, count: int) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.costs.width", description=__doc__.splitlines()[0])
-    parser.add_argument("--only", choices=("items", "locks"), help="run only this part")
+    parser.add_argument("--only", choices=("items", "locks", "sets"), help="run only this part")
     parser.add_argument("--count", type=int, default=10_000, help="items of each kind [%(default)s]")
     parser.add_argument("--locks", type=int, default=40_000, help="held locks [%(default)s]")
+    parser.add_argument("--scale", type=float, default=1.0, help="multiplies the sizes of `sets` [%(default)s]")
+    parser.add_argument("--rounds", type=int, default=1, help="runs of each worker of `sets` [%(default)s]")
     options = parser.parse_args()
-    if options.only != "locks":
+    if options.only in (None, "sets"):
+        sets.measure(options.scale, options.rounds)
+    if options.only in (None, "items"):
         with cluster() as nodes:
             print(table(["at one node", "MiB", "% of a processor"], asyncio.run(item_rows(nodes, options.count))))
-    if options.only != "items":
+    if options.only in (None, "locks"):
         with cluster() as nodes:
             return bool(asyncio.run(lost_locks(nodes, options.locks)))
     return 0

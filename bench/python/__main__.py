@@ -1,33 +1,62 @@
 """Compares our library with redis-py, and our workers with Celery on Mufakat and on RabbitMQ, and prints the tables.
 
     python -m bench.python [--only jobs] [--system celery] [--checkout PATH] [--rounds 5]      (`make bench-python`)
+    python -m bench.python --base COMMIT [--system celery]      (paired runs of jobs, with one queue)
 
 `make bench ONLY=library` and `make bench ONLY=jobs` also store the results for the docs.
 """
 
 import argparse
+from collections.abc import Callable
+from functools import partial
 
+from bench.checkout import temporary_worktree
 from bench.program import parse_comparison, run_program
 from bench.report.tables import BLOCKS
 from bench.results import Effort, new_section
-from bench.sections.python import CLIENTS, JOB_SYSTEMS, measure_jobs, measure_library
+from bench.sections.python import (
+    CELERY,
+    CLIENTS,
+    JOB_SYSTEMS,
+    WIDTHS,
+    WORKERS,
+    compare_jobs,
+    measure_jobs,
+    measure_library,
+)
 
-TABLES = {"library": (measure_library, CLIENTS), "jobs": (measure_jobs, JOB_SYSTEMS)}
+TABLES = {"library": CLIENTS, "jobs": JOB_SYSTEMS}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.python", description=__doc__.splitlines()[0])
     parser.add_argument("--only", choices=TABLES, help="measure only this table")
     parser.add_argument("--system", choices=[*CLIENTS, *JOB_SYSTEMS], help="measure only this system")
+    parser.add_argument("--queues", type=int, nargs="+", default=WIDTHS, help="queues of a worker [%(default)s]")
+    parser.add_argument("--base", help="compare the jobs of one queue with this commit, in paired runs")
     options = parse_comparison(parser, Effort().seconds)
-    if options.only and options.system not in (None, *TABLES[options.only][1]):
-        parser.error(f"the systems of {options.only} are {', '.join(TABLES[options.only][1])}")
-    for name, (measure, systems) in TABLES.items():
+    effort = Effort(rounds=options.rounds, seconds=options.seconds)
+    if min(options.queues) < 1:
+        parser.error("all numbers must be above 0")
+    if options.only and options.system not in (None, *TABLES[options.only]):
+        parser.error(f"the systems of {options.only} are {', '.join(TABLES[options.only])}")
+    if options.base:
+        chosen = [system for system in (WORKERS, CELERY) if options.system in (None, system)]
+        if not chosen or options.only == "library":
+            parser.error(f"--base compares only the jobs of {WORKERS} and {CELERY}")
+        with temporary_worktree(options.base) as base:
+            print(f"\n{compare_jobs(effort, chosen, base, options.checkout)}\n")
+        return 0
+    measures: dict[str, Callable[..., None]] = {
+        "library": measure_library,
+        "jobs": partial(measure_jobs, widths=options.queues),
+    }
+    for name, systems in TABLES.items():
         chosen = [system for system in systems if options.system in (None, system)]
         if chosen and options.only in (None, name):
             print(f"Measuring {name} with the code in {options.checkout}", flush=True)
-            section = new_section(Effort(rounds=options.rounds, seconds=options.seconds))
-            measure(section, chosen, options.checkout)
+            section = new_section(effort)
+            measures[name](section, chosen, options.checkout)
             print(f"\n{BLOCKS[name]({name: section})}\n", flush=True)
     return 0
 

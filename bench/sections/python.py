@@ -5,7 +5,8 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
 from statistics import median, quantiles
@@ -15,17 +16,21 @@ from typing import Any
 from redis.utils import HIREDIS_AVAILABLE
 
 from bench.checkout import HERE
-from bench.formats import number
+from bench.formats import number, spread, table, with_range
+from bench.python.job_client import Queues
 from bench.python.records import read_starts, wait_handled
-from bench.results import Section
+from bench.results import Effort, Section
 from bench.systems import SEND, WRITE
 from bench.systems.mufakat import ALL_GROUPS, Mufakat, free_addresses, leader_first
 from bench.systems.programs import running
 from bench.systems.rabbitmq import RabbitMQ
+from bench.users import Address
 
 NODES = 3
 LIBRARY, REDIS_PY = CLIENTS = ("mufakat", "redis-py")
 WORKERS, CELERY, CELERY_RABBITMQ = JOB_SYSTEMS = ("workers", "celery", "rabbitmq")
+#: The numbers of queues of a worker.
+WIDTHS = (1, 500)
 #: Jobs of a backlog, and jobs for an idle worker, for each second of `Effort.seconds`.
 BACKLOG_JOBS, PACED_JOBS = 2_000, 200
 #: Additional jobs at the start of these two phases, which are not measured.
@@ -48,58 +53,112 @@ def measure_library(section: Section, clients: Sequence[str] = CLIENTS, checkout
                 section.add(row, f"{names[client]}, CPU µs per call", cpu_us)
 
 
-def measure_jobs(section: Section, systems: Sequence[str] = JOB_SYSTEMS, checkout: Path = HERE) -> None:
-    """Each run has a new queue and a new worker. Its clients connect to the leader of the queue."""
+def measure_jobs(
+    section: Section, systems: Sequence[str] = JOB_SYSTEMS, checkout: Path = HERE, widths: Sequence[int] = WIDTHS
+) -> None:
+    """Each number of queues has new clusters, and each run a new worker. Clients connect to the queues' leader."""
     celery, rabbitmq = f"Celery {version('celery')}", RabbitMQ()
     names = {WORKERS: "our workers", CELERY: f"{celery} on Mufakat", CELERY_RABBITMQ: f"{celery} on {rabbitmq.name}"}
-    schemes = {WORKERS: "http", CELERY: "mufakat", CELERY_RABBITMQ: "amqp"}
-    with ExitStack() as stack:
-        theirs = stack.enter_context(rabbitmq.running(NODES)) if CELERY_RABBITMQ in systems else ()
-        ours = stack.enter_context(Mufakat(checkout).running(NODES)) if {WORKERS, CELERY} & {*systems} else ()
-        for run, system in enumerate(_alternating(systems, section.effort.rounds)):
-            host, port = theirs[0] if system == CELERY_RABBITMQ else leader_first(ours, SEND)[0]
-            queue = f"jobs-{run}"
-            figures = _run_jobs(f"{schemes[system]}://{host}:{port}", queue, section.effort.seconds, checkout)
-            if system == CELERY_RABBITMQ:
-                rabbitmq.check_quorum_queue(queue, NODES)
-            print("    " + "; ".join(f"{column}: {number(value)}" for column, value in figures.items()), flush=True)
-            for column, value in figures.items():
-                section.add(names[system], column, value)
+    for width in widths:
+        with ExitStack() as stack:
+            theirs = stack.enter_context(rabbitmq.running(NODES)) if CELERY_RABBITMQ in systems else ()
+            ours = stack.enter_context(Mufakat(checkout).running(NODES)) if {WORKERS, CELERY} & {*systems} else ()
+            for system in _alternating(systems, section.effort.rounds):
+                address = theirs[0] if system == CELERY_RABBITMQ else leader_first(ours, SEND)[0]
+                # The runs of a system share their queues, because RabbitMQ's idle queues would use the processors.
+                queues = Queues(f"{system}-", width)
+                figures = _run_jobs(url_of(system, address), queues, section.effort.seconds, checkout)
+                for column, value in figures.items():
+                    section.add(names[system] + (f", {width:,} queues" if width > 1 else ""), column, value)
+            if CELERY_RABBITMQ in systems:
+                rabbitmq.check_quorum_queues(Queues(f"{CELERY_RABBITMQ}-", width).names, NODES)
+
+
+def compare_jobs(effort: Effort, systems: Sequence[str], base: Path, checkout: Path = HERE) -> str:
+    """Alternates the nodes and libraries of two checkouts, with one queue. Returns a table of the paired runs."""
+    checkouts, rows = {"before": base, "after": checkout}, []
+    with Mufakat(base).running(NODES) as old, Mufakat(checkout).running(NODES) as new:
+        for system in systems:
+            runs: dict[str, list[dict[str, float]]] = {side: [] for side in checkouts}
+            for side in _alternating([*checkouts], effort.rounds):
+                url = url_of(system, leader_first(old if side == "before" else new, SEND)[0])
+                runs[side].append(_run_jobs(url, Queues(f"{system}-"), effort.seconds, checkouts[side]))
+            for column in runs["before"][0]:
+                before, after = ([run[column] for run in each] for each in runs.values())
+                ratios = [second / first for first, second in zip(before, after, strict=True)]
+                rows.append([f"{system}, {column}", with_range(before), with_range(after), spread(ratios)])
+    return table(["figure", *checkouts, "after / before"], rows)
+
+
+def url_of(system: str, address: Address) -> str:
+    scheme = {WORKERS: "http", CELERY: "mufakat", CELERY_RABBITMQ: "amqp"}[system]
+    return f"{scheme}://{address[0]}:{address[1]}"
+
+
+def backlog_rate(times_s: Sequence[float]) -> float:
+    """Returns the jobs per second after the warm-up."""
+    measured_s = sorted(times_s)[BACKLOG_WARM_UP_JOBS:]
+    return (len(measured_s) - 1) / (measured_s[-1] - measured_s[0])
 
 
 def job_figures(*, sent_s: Sequence[float], started_s: Sequence[float], backlog: int) -> dict[str, float]:
     """Evaluates the times of all jobs of a run. The first `backlog` jobs were sent before the worker started."""
-
-    def per_second(times_s: Sequence[float]) -> float:
-        measured_s = sorted(times_s[:backlog])[BACKLOG_WARM_UP_JOBS:]
-        return (len(measured_s) - 1) / (measured_s[-1] - measured_s[0])
-
     waits_ms = [(started - sent) * 1000 for sent, started in zip(sent_s, started_s, strict=True)]
     paced_ms = waits_ms[backlog + PACED_WARM_UP_JOBS :]
     return {
-        "sent per second": per_second(sent_s),
-        "handled per second": per_second(started_s),
+        "sent per second": backlog_rate(sent_s[:backlog]),
+        "handled per second": backlog_rate(started_s[:backlog]),
         "send to handler, median ms": median(paced_ms),
         "send to handler, p99 ms": quantiles(paced_ms, n=100, method="inclusive")[-1],
     }
 
 
-def _run_jobs(url: str, queue: str, seconds: float, checkout: Path) -> dict[str, float]:
-    backlog = BACKLOG_WARM_UP_JOBS + max(2, round(BACKLOG_JOBS * seconds))
-    jobs = backlog + PACED_WARM_UP_JOBS + max(2, round(PACED_JOBS * seconds))
-    with TemporaryDirectory(prefix="mufakat-jobs-") as home:
-        records, log = Path(home, "records"), Path(home, "worker.log")
-        records.touch()
-        client = ("job_client", url, queue, records)
-        sent_s = _output(_command(*client, "send", 0, backlog), checkout)
-        with running(_command(*client, "work"), log, _environ(checkout)):
+@dataclass(frozen=True, slots=True)
+class JobRun:
+    """Starts the producers and the worker of one run, whose files are in `home`."""
+
+    url: str
+    queues: Queues
+    home: Path
+    checkout: Path = HERE
+
+    @property
+    def records(self) -> Path:
+        return self.home / "records"
+
+    def produce(self, role: str, first: int, end: int) -> list[float]:
+        """Returns the time before each send."""
+        sent_s: list[float] = _output(self._command(role, first, end), self.checkout)
+        return sent_s
+
+    @contextmanager
+    def drained(self, backlog: int) -> Iterator[None]:
+        """Starts the worker, and waits until it has handled the backlog. The worker runs until the context ends."""
+        log = self.home / "worker.log"
+        with running(self._command("work"), log, _environ(self.checkout)):
             try:
-                wait_handled(records, backlog, pause_seconds=0.1)
-                sent_s += _output(_command(*client, "pace", backlog, jobs), checkout)
+                wait_handled(self.records, backlog, pause_seconds=0.1)
+                yield
             except (TimeoutError, subprocess.CalledProcessError) as error:
                 error.add_note(f"The worker's log:\n{log.read_text()}")
                 raise
-        return job_figures(sent_s=sent_s, started_s=read_starts(records, jobs), backlog=backlog)
+
+    def _command(self, *arguments: object) -> list[str]:
+        self.records.touch()
+        return _command("job_client", self.url, json.dumps(self.queues), self.records, *arguments)
+
+
+def _run_jobs(url: str, queues: Queues, seconds: float, checkout: Path) -> dict[str, float]:
+    backlog = BACKLOG_WARM_UP_JOBS + max(2, round(BACKLOG_JOBS * seconds))
+    jobs = backlog + PACED_WARM_UP_JOBS + max(2, round(PACED_JOBS * seconds))
+    with TemporaryDirectory(prefix="mufakat-jobs-") as home:
+        run = JobRun(url, queues, Path(home), checkout)
+        sent_s = run.produce("send", 0, backlog)
+        with run.drained(backlog):
+            sent_s += run.produce("pace", backlog, jobs)
+        figures = job_figures(sent_s=sent_s, started_s=read_starts(run.records, jobs), backlog=backlog)
+    print("    " + "; ".join(f"{column}: {number(value)}" for column, value in figures.items()), flush=True)
+    return figures
 
 
 def _alternating(systems: Sequence[str], rounds: int) -> Iterator[str]:

@@ -132,12 +132,14 @@ class RabbitMQ:
             do(_declare(), addresses[0], answer_length)
             yield addresses
 
-    def check_quorum_queue(self, name: str, members: int) -> None:
-        """Raises `Refused` unless the running cluster has this quorum queue, and the first node is its leader."""
+    def check_quorum_queues(self, names: Sequence[str], members: int) -> None:
+        """Raises `Refused` unless the running cluster has these quorum queues, and the first node is their leader."""
         queues = json.loads(self._control("list_queues", "name", "type", "leader", "online", "--formatter", "json"))
-        found = [(each["type"], each["leader"], len(each["online"])) for each in queues if each["name"] == name]
-        if found != [("quorum", self._first_node, members)]:
-            raise Refused(f"{name} is not a quorum queue with {members} members, led by {self._first_node}: {found}")
+        found = {each["name"]: (each["type"], each["leader"], len(each["online"])) for each in queues}
+        for name in names:
+            if found.get(name) != ("quorum", self._first_node, members):
+                wanted = f"a quorum queue with {members} members, led by {self._first_node}"
+                raise Refused(f"{name} is not {wanted}: {found.get(name)}")
 
     def _control(self, *arguments: str) -> bytes:
         command = (self._programs / "rabbitmqctl", "--node", self._first_node, *arguments)
