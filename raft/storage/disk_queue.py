@@ -39,7 +39,7 @@ BATCH_BYTES_MAX = 16 * 1024 * 1024
 SEAL_AFTER_SECONDS = 0.2
 #: Interval between retries of a write while the disk is full.
 FULL_RETRY_SECONDS = 0.25
-#: If the disk stays full for this long, the log gets the space of the second snapshot. Deletes can then continue.
+#: If the disk stays full for this long, spare snapshots are deleted, so that the log can record deletes again.
 FULL_PATIENCE_SECONDS = 1.0
 #: Number of batches whose durations are kept for `raft.health`.
 LATEST_BATCHES = 5

@@ -68,6 +68,7 @@ STORE = Conversion(
         "forget_at_ms",
         "idle",
         "in_flight_max",
+        "limiter",
         "offers",
         "queue_calendar",
         "queues",
@@ -107,7 +108,7 @@ QUEUE = Conversion(
         "settings",
     ),
     replaced=("empty_since_ms", "name"),
-    unused=("dedup", "due_ms", "groups", "held_up", "move_scope", "running", "turn"),
+    unused=("dedup", "due_ms", "groups", "held_up", "move_scope", "running", "scopes", "turn"),
 )
 
 

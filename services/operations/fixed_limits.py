@@ -30,6 +30,7 @@ from mufakat_server.services.queue.local.parts import local_queues
 from mufakat_server.services.queue.moves.state import MOVES_MAX, MOVES_PER_QUEUE_MAX
 from mufakat_server.services.queue.replicated.limits import (
     CONSUMERS_MAX,
+    EXCEPTION_BYTES_MAX,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
     LISTS_BYTES_MAX,
@@ -105,6 +106,11 @@ _QUEUE = (
         "Bytes of the labels and SQS attributes of all queues.", lambda machine: machine.store.label_bytes,
     ),
     FixedLimit("label_bytes_per_queue_max", LABEL_BYTES_PER_QUEUE_MAX, "rejects", "Bytes of one queue's labels."),
+    FixedLimit(
+        "exception_bytes_max", EXCEPTION_BYTES_MAX, "rejects",
+        "Bytes of the exceptions of all queues: the name of the message group, and 250 more.",
+        lambda machine: machine.store.limiter.exception_bytes,
+    ),
     FixedLimit(
         "moves_max", MOVES_MAX, "rejects",
         "Running moves. Finished moves are listed while there is space.",

@@ -8,7 +8,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from mufakat_server.services.base.api.answers import Answer, NotDone
 
-from .replicated.query_results import MessageResult, StateName
+from .replicated.query_results import LimitName, MessageResult, StateName
 from .replicated.results import DeliveryResult, DequeueResult
 
 
@@ -190,6 +190,13 @@ class Settings(Struct):
     dedup_window: float
     dead_letter_queue: str | None
     labels: dict[str, str]
+    #: These are missing until all nodes support them.
+    concurrency: int | UnsetType = UNSET
+    per_second: float | UnsetType = UNSET
+    burst: int | UnsetType = UNSET
+    group_concurrency: int | UnsetType = UNSET
+    group_per_second: float | UnsetType = UNSET
+    group_burst: int | UnsetType = UNSET
 
 
 class QueueState(Struct, kw_only=True):
@@ -197,7 +204,7 @@ class QueueState(Struct, kw_only=True):
 
     queue: str
     ready: int
-    #: Ready messages that wait for an earlier message of their message group.
+    #: Ready messages that wait for an earlier message of their message group, or for its limits.
     held_up: int
     in_flight: int
     delayed: int
@@ -208,6 +215,12 @@ class QueueState(Struct, kw_only=True):
     oldest_age_s: float | None
     #: Age of the oldest delivery that is still in flight.
     oldest_running_s: float | None
+    #: The limit that holds back the oldest ready message.
+    limited_by: LimitName | None
+    #: The rest of the queue's hold.
+    held_for_s: float | None
+    #: Number of message groups with an exception.
+    exceptions: int
     bytes: int
     dead_bytes: int
     enqueued_total: int
@@ -227,7 +240,7 @@ class QueueState(Struct, kw_only=True):
 
 class Stats(QueueState, kw_only=True):
     """An unknown queue is reported as empty. `oldest_age_s` is the waiting time of the oldest ready message,
-    without delays, or null if no message is ready."""
+    without delays, or null if no message is ready. `limited_by` names the limit that holds that message back."""
 
     ok: bool = True
     exists: bool

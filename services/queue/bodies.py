@@ -212,6 +212,10 @@ class NackBody(Struct, forbid_unknown_fields=True):
     delay: Annotated[Delay, Meta(description="0 uses the queue's `retry_delay`, if it has one")] = 0
     unseen: Annotated[bool, Meta(description="processing has not started; do not count this delivery")] = False
     reason: Reason = None
+    hold: Annotated[
+        Literal["group", "queue"] | None,
+        Meta(description="also deliver nothing else of the message's group or queue during the `delay`"),
+    ] = None
     queue: Raw = field(default_factory=Raw)
 
 
@@ -389,7 +393,10 @@ def ack_batch_of(messages: list[str | AckItem]) -> AckBatch:
 
 
 def nack_of(body: NackBody, reason: str) -> Nack:
-    return Nack(message_id_of(body.msg_id), body.receipt, milliseconds(body.delay), body.unseen, reason)
+    if body.hold and not body.delay:
+        raise bad_request("The field `hold` needs a `delay`, which is its duration.")
+    delay_ms = milliseconds(body.delay)
+    return Nack(message_id_of(body.msg_id), body.receipt, delay_ms, body.unseen, reason, body.hold or "")
 
 
 def cancel_of(body: CancelBody) -> Cancel:

@@ -9,18 +9,30 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, check_name
 
 from .bodies import QUEUE_DEFAULT, Delay, Ttl, Visibility, check_queue, milliseconds
-from .replicated.commands import Configure
+from .replicated.commands import Configure, ConfigureGroup
 from .replicated.limits import (
+    BURST_MAX,
     BYTES_PER_QUEUE_MAX,
+    CONCURRENCY_MAX,
     DEDUP_WINDOW_MS_MAX,
     DELIVERIES_MAX_MAX,
     MESSAGES_PER_QUEUE_MAX,
+    PER_SECOND_MAX,
+    PER_SECOND_MIN,
     RETRY_FACTOR_MAX,
 )
 
+Concurrency = Annotated[int, Meta(ge=0, le=CONCURRENCY_MAX)]
+PerSecond = Annotated[float, Meta(ge=0, le=PER_SECOND_MAX)]
+Burst = Annotated[int, Meta(ge=0, le=BURST_MAX)]
+
+#: The settings that a request with `group` may have.
+_OF_A_GROUP = ("concurrency", "per_second", "burst", "paused")
+
 
 class ConfigBody(Struct, forbid_unknown_fields=True):
-    """Omitted settings do not change. A `message_ttl` or `dead_ttl` of 0 removes the time to live."""
+    """Omitted settings do not change. A `message_ttl` or `dead_ttl` of 0 removes the time to live. With `group`,
+    only `concurrency`, `per_second`, `burst` and `paused` are allowed, and they apply to that message group."""
 
     queue: Name = QUEUE_DEFAULT
     visibility: Visibility | None = None
@@ -47,12 +59,30 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
     labels: (
         Annotated[dict[Name, str | None], Meta(description="user-defined metadata; null removes a label")] | None
     ) = None
+    concurrency: Annotated[Concurrency | None, Meta(description="most messages in flight; 0: no limit")] = None
+    per_second: Annotated[PerSecond | None, Meta(description="most deliveries per second; 0: no limit")] = None
+    burst: Annotated[
+        Burst | None, Meta(description="deliveries at once after a pause; 0: those of 0.1 s, and at least 1")
+    ] = None
+    group_concurrency: Annotated[
+        Concurrency | None,
+        Meta(description="most messages of a message group that are in flight or wait for a retry; 0: no limit"),
+    ] = None
+    group_per_second: Annotated[PerSecond | None, Meta(description="`per_second` of each message group")] = None
+    group_burst: Annotated[Burst | None, Meta(description="`burst` of each message group")] = None
+    group: Annotated[Name | None, Meta(description="set an exception for this message group")] = None
+    reset: Annotated[bool | None, Meta(description="with `group`: remove its exception and its hold")] = None
     dry_run: Annotated[bool, Meta(description="change nothing, and only report `removes`")] = False
 
 
-def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) -> Configure:
+def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) -> Configure | ConfigureGroup:
     """Builds the command. `queues` contains the existing queue names. Raises ApiError 400 for an invalid field."""
     check_queue(body.queue, queues, name_bytes_max)
+    _check_limits(body)
+    if body.group is not None:
+        return _configure_group_of(body, check_name(body.group, "group", name_bytes_max))
+    if body.reset:
+        raise bad_request("The field `reset` needs a `group`, whose exception it removes.")
     if body.dead_letter_queue:
         check_queue(body.dead_letter_queue, queues, name_bytes_max, "dead_letter_queue")
         if body.dead_letter_queue == body.queue:
@@ -76,4 +106,35 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
         dedup_window_ms=milliseconds(body.dedup_window) or None,
         dead_letter_queue=body.dead_letter_queue,
         labels=tuple(body.labels.items()) if body.labels else None,
+        concurrency=body.concurrency,
+        per_second=body.per_second,
+        burst=body.burst,
+        group_concurrency=body.group_concurrency,
+        group_per_second=body.group_per_second,
+        group_burst=body.group_burst,
+    )
+
+
+def _check_limits(body: ConfigBody) -> None:
+    for name, rate in (("per_second", body.per_second), ("group_per_second", body.group_per_second)):
+        if rate and rate < PER_SECOND_MIN:
+            raise bad_request(f"The field `{name}` must be at least {PER_SECOND_MIN:f}, or 0 for no limit.")
+    of_group = body.group_concurrency if body.group is None else body.concurrency
+    if body.queue.endswith(".fifo") and of_group not in (None, 1):
+        raise bad_request(
+            "A `.fifo` queue keeps the order of each message group, so a group's concurrency must be 1."
+        )
+
+
+def _configure_group_of(body: ConfigBody, group: str) -> ConfigureGroup:
+    allowed = ("queue", "group", "reset", "dry_run", *(() if body.reset else _OF_A_GROUP))
+    for name in body.__struct_fields__:
+        if name not in allowed and getattr(body, name) is not None:
+            other = "reset" if name in _OF_A_GROUP else "group"
+            raise bad_request(
+                f"The field `{name}` cannot be combined with `{other}`. For one message group, give either `reset`, "
+                "or any of `concurrency`, `per_second`, `burst` and `paused`."
+            )
+    return ConfigureGroup(
+        body.queue, group, body.concurrency, body.per_second, body.burst, body.paused, bool(body.reset)
     )

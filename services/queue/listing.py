@@ -16,7 +16,6 @@ from mufakat_server.services.base.api.ranking import Cursor, first_after, format
 
 from .answers import ActivityPage, ActivityRow, Listed, QueueState, Totals
 from .replicated import queries
-from .replicated.capacity import unset_max_bytes
 from .replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
 from .replicated.machine import QueueMachine
 from .replicated.messages import ENDLESS_MS
@@ -75,8 +74,8 @@ async def page_of(call: Call[QueueMachine], query: ListQuery) -> Listed:
     first = await first_after(after, sort_keys, query.limit + 1)
     shown = _limit_size(store, first[: query.limit])
     node = call.node()
-    max_bytes = unset_max_bytes(node.machine.limits, node.machine.version)
-    rows = queries.rows(store, [name for _, name in shown], node.cluster_time_ms(), max_bytes)
+    group = queries.Shown.under(node.machine.limits, node.machine.version)
+    rows = queries.rows(store, [name for _, name in shown], node.cluster_time_ms(), group)
     last = shown[-1] if len(first) > len(shown) else None
     return Listed(
         queues=[row async for row in in_slices(msgspec.convert(row, QueueState) for row in rows)],

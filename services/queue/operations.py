@@ -26,6 +26,7 @@ from mufakat_server.services.base.api.operation import (
     post,
 )
 from mufakat_server.services.base.replicated.command import Command, CommandResult
+from mufakat_server.services.base.replicated.versions import since
 
 from . import GROUP, bodies, listing
 from .answers import (
@@ -55,6 +56,7 @@ from .answers import (
     peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
+from .exception_listing import Exceptions, ExceptionsQuery, exceptions_of
 from .local.consuming import consume, count_deliveries, dequeue_of
 from .local.growth import check_declaration, fit_reason
 from .local.loading import unreadable_error
@@ -65,7 +67,6 @@ from .local.subscribing import DeliveryCommand, attach_delivery, subscribe, upda
 from .ownership import messages_in
 from .replica import store_of
 from .replicated import commands, queries
-from .replicated.capacity import unset_max_bytes
 from .replicated.machine import QueueMachine
 from .replicated.query_results import PeekResult
 from .replicated.queue_sets import Source
@@ -208,13 +209,19 @@ async def _checked_source(call: Call[QueueMachine], body: bodies.DeqBody | bodie
     source = bodies.source_in(body, name_bytes_max)
     if body.consumer is not None:
         check_name(body.consumer, "consumer", name_bytes_max)
-    # Report older nodes now, and not when the first message arrives.
-    if not isinstance(source, str) and call.node().machine.version < commands.DequeueFromSet.SINCE:
+    if not isinstance(source, str):
+        # Report older nodes now, and not when the first message arrives.
+        await _check_supported(call, commands.DequeueFromSet.SINCE)
+    return source
+
+
+async def _check_supported(call: Call[QueueMachine], version: int) -> None:
+    """Raises NotKnownToAll unless the group has this log version."""
+    if call.node().machine.version < version:
         # This node may only be behind.
         await call.linearizable()
-        if call.node().machine.version < commands.DequeueFromSet.SINCE:
+        if call.node().machine.version < version:
             raise NotKnownToAll()
-    return source
 
 
 # Ending a delivery
@@ -270,7 +277,8 @@ async def ack_batch(
 async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | NotCurrent | NotKept:
     """Requeue a message, immediately or after a `delay`.
 
-    The message goes ahead of the other messages with the same priority.
+    The message goes ahead of the other messages with the same priority. With `hold`, its message group or its queue
+    delivers nothing during the `delay`.
     """
     asked = bodies.nack_of(body, _reason_of(call, body))
     return to_answer(await _tracked(call, fit_reason(call, asked), asked), GivenBack, NotCurrent)
@@ -348,12 +356,16 @@ async def config(call: Call[QueueMachine], body: ConfigBody) -> Configured | Not
     """Change the settings of a queue.
 
     Omitted settings do not change. A lower TTL or dead-letter limit also applies to existing messages, and `removes`
-    counts them.
+    counts them. With `group`, the request sets an exception for that message group.
     """
     command = configure_of(body, store_of(call.node()).queues, call.context.settings.name_bytes_max)
+    await _check_supported(call, since(command))
     if body.dry_run:
-        return Configured(removes=await preview(call, command) or UNSET)
+        removals = await preview(call, command) if isinstance(command, commands.Configure) else None
+        return Configured(removes=removals or UNSET)
     await check_declaration(call, command, asked=command)
+    if isinstance(command, commands.ConfigureGroup):
+        return done_of(await call.replicate(command), Configured)
     result, removals = await configure_audited(call, command, call.replicate, "queue.config", body)
     answer = done_of(result, Configured)
     if isinstance(answer, Configured):
@@ -373,8 +385,18 @@ async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats:
     check_queue_name(call, body.queue)
     machine = await call.linearizable()
     node = call.node()
-    max_bytes = unset_max_bytes(machine.limits, node.machine.version)
-    return msgspec.convert(queries.describe(machine.store, body.queue, node.cluster_time_ms(), max_bytes), Stats)
+    shown = queries.Shown.under(machine.limits, node.machine.version)
+    return msgspec.convert(queries.describe(machine.store, body.queue, node.cluster_time_ms(), shown), Stats)
+
+
+@queue.answers(
+    "queue.exceptions", get("/queue/exceptions"), names=fields("queue"), refuses=READ, example={"queue": "jobs"}
+)
+async def exceptions(call: Call[QueueMachine], body: ExceptionsQuery) -> Exceptions:
+    """List the message groups of a queue that have an exception or a hold, by name."""
+    check_queue_name(call, body.queue)
+    machine = await call.linearizable()
+    return exceptions_of(machine.store.queues.get(body.queue), body, call.node().cluster_time_ms())
 
 
 @queue.answers("queue.list", get("/queue/list"), names=NO_NAMES, refuses=READ, example={"prefix": "jobs"})

@@ -10,7 +10,8 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import Command
 
 from ..replica import store_of
-from ..replicated.commands import Configure, Nack, Reject
+from ..replicated.commands import Configure, ConfigureGroup, Nack, Reject
+from ..replicated.limiter import exception_bytes
 from ..replicated.limits import QUEUE_OVERHEAD_BYTES
 from ..replicated.machine import QueueMachine
 from ..replicated.state import labels_bytes, merged
@@ -35,9 +36,11 @@ def fit_reason(call: Call[QueueMachine], command: Nack | Reject) -> Nack | Rejec
     return command if shortage(context, node, queues) is None else replace(command, reason="")
 
 
-async def check_declaration(call: Call[QueueMachine], change: Configure, asked: Command | None = None) -> None:
-    """Raises `ApiError` (429) if `change` adds queues or labels for which a node lacks space. `asked` is the command
-    of the request, if a retry can get a stored response."""
+async def check_declaration(
+    call: Call[QueueMachine], change: Configure | ConfigureGroup, asked: Command | None = None
+) -> None:
+    """Raises `ApiError` (429) if `change` adds queues, labels or exceptions for which a node lacks space. `asked` is
+    the command of the request, if a retry can get a stored response."""
     if shortage(call.context, call.node()) is None:
         return
     # An outdated replica could miss the queue, its labels, or the response to an earlier attempt.
@@ -45,13 +48,18 @@ async def check_declaration(call: Call[QueueMachine], change: Configure, asked: 
     growth = _growth_bytes(store, change)
     if growth <= 0 or store.declared_bytes + growth <= DECLARED_BYTES_MAX:
         return
-    error = shortage(call.context, call.node(), effect="no queue or label was added")
+    error = shortage(call.context, call.node(), effect="no queue, label or exception was added")
     if error is not None and not (asked is not None and call.has_stored_response(asked)):
         raise error_of(error)
 
 
-def _growth_bytes(store: QueueStore, change: Configure) -> int:
+def _growth_bytes(store: QueueStore, change: Configure | ConfigureGroup) -> int:
     queue = store.queues.get(change.queue)
+    if isinstance(change, ConfigureGroup):
+        if queue is None:
+            return QUEUE_OVERHEAD_BYTES + exception_bytes(change.group)
+        is_known = queue.scopes is not None and change.group in queue.scopes.listed
+        return 0 if is_known or change.reset else exception_bytes(change.group)
     labels = () if queue is None else queue.settings.labels
     new_queues = [name for name in (change.queue, change.dead_letter_queue) if name and name not in store.queues]
     label_bytes = labels_bytes(merged(labels, change.labels or ())) - labels_bytes(labels)

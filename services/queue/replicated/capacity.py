@@ -22,8 +22,10 @@ from .commands import ReportDisk
 from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
 from .events import DISK_TOPIC
 from .expiry import choose_idle
+from .limiter import exception_bytes
 from .limits import (
     BYTES_DEFAULT,
+    EXCEPTION_BYTES_MAX,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
     LABEL_OVERHEAD_BYTES,
@@ -139,11 +141,20 @@ class Capacity:
             )
         return None
 
+    def check_exception(self, group: str) -> ErrorResult | None:
+        if self._store.limiter.exception_bytes + exception_bytes(group) <= EXCEPTION_BYTES_MAX:
+            return None
+        return quota(
+            f"the exceptions of all queues would exceed the limit of {EXCEPTION_BYTES_MAX} bytes "
+            "(`exception_bytes_max`); remove some with `reset`"
+        )
+
     def _check_total(self, wanted: Wanted, count: int, size: int, large_bytes: int) -> ErrorResult | None:
         """Checks the limits for all messages. `count` and `size` are the sums of `wanted`."""
         store, limit = self._store, self._limit
         growth = count * MESSAGE_OVERHEAD_BYTES + size
-        total = store.bytes + growth
+        # Only the memory limit counts the buckets. The loop below makes that distinction.
+        total = store.bytes + growth + store.limiter.bucket_bytes
         if total <= limit["bytes_max"] and total <= limit["disk_bytes_max"] and total <= limit["memory_bytes_max"]:
             return None
         if store.version < DISK_LIMIT_SINCE:
@@ -228,7 +239,7 @@ class Capacity:
 
 def total_usage(store: QueueStore) -> dict[str, int]:
     """Returns the usage of the limits for all messages, by name."""
-    in_memory = store.bytes - store.large_bytes
+    in_memory = store.bytes - store.large_bytes + store.limiter.bucket_bytes
     return {"disk_bytes_max": store.bytes, "memory_bytes_max": in_memory, "bytes_max": store.bytes}
 
 

@@ -226,7 +226,7 @@ class Nack(Command[NackResult], frozen=True):
 
     OP = "nack"
     DESCRIPTION = Description("queue.nack", "msg_id", numbered("message"))
-    FIELDS_SINCE: ClassVar = {"reason": 7}
+    FIELDS_SINCE: ClassVar = {"reason": 7, "hold": 18}
     msg_id: int
     receipt: str | None = None
     delay_ms: int = 0
@@ -234,6 +234,8 @@ class Nack(Command[NackResult], frozen=True):
     unseen: bool = False
     #: Why the delivery failed, as free text. `queue.peek` shows it.
     reason: str = ""
+    #: "group" or "queue": nothing of the message's group or queue is delivered during `delay_ms`.
+    hold: str = ""
 
 
 class GiveBack(Command[CommandResult], frozen=True):
@@ -291,7 +293,8 @@ class Configure(Command[CommandResult], frozen=True):
     DESCRIPTION = Description("queue.config", "queue")
     FIELDS_SINCE: ClassVar = {
         "max_dead": 1, "max_dead_bytes": 1, "dead_ttl_ms": 1, "retry_ms": 7, "retry_factor": 7, "retry_ms_max": 7,
-        "dedup_window_ms": 7, "dead_letter_queue": 7, "labels": 7, "begins": 7,
+        "dedup_window_ms": 7, "dead_letter_queue": 7, "labels": 7, "begins": 7, "concurrency": 18, "per_second": 18,
+        "burst": 18, "group_concurrency": 18, "group_per_second": 18, "group_burst": 18,
     }  # fmt: skip
     queue: str
     visibility_ms: int | None = None
@@ -313,6 +316,29 @@ class Configure(Command[CommandResult], frozen=True):
     labels: tuple[tuple[str, str | None], ...] | None = None
     #: True: only create, and fail if the queue exists. False: only update, and fail if it is missing. None: either.
     begins: bool | None = None
+    concurrency: int | None = None
+    per_second: float | None = None
+    burst: int | None = None
+    group_concurrency: int | None = None
+    group_per_second: float | None = None
+    group_burst: int | None = None
+
+
+class ConfigureGroup(Command[CommandResult], frozen=True):
+    """Changes the exception of a message group, and creates its queue if necessary. None changes nothing."""
+
+    OP = "config_group"
+    DESCRIPTION = Description("queue.config", "queue")
+    SINCE = 18
+    queue: str
+    group: str
+    concurrency: int | None = None
+    per_second: float | None = None
+    burst: int | None = None
+    #: False also ends a hold.
+    paused: bool | None = None
+    #: Removes the exception, and ends a hold.
+    reset: bool = False
 
 
 class ChangeDelay(Command[SweepResult], frozen=True):

@@ -18,8 +18,9 @@ from mufakat_server.services.base.replicated.versions import RUNNING_SINCE
 from . import life_cycle
 from .capacity import Capacity, too_many_in_flight
 from .commands import Dequeue, DequeueFromSet, Pop, Receive, Take
+from .limiter import QUEUE, allowance_of, limit_of, obstacle_of
 from .limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
-from .messages import IN_FLIGHT, READY, SUSPECT_UNANSWERED, Consumer, Message
+from .messages import IN_FLIGHT, SUSPECT_UNANSWERED, Consumer, Message
 from .queue_sets import QueueSet
 from .results import DeliveryResult, DequeueResult
 from .state import Queue
@@ -48,6 +49,9 @@ class Dequeuer:
         queue = store.queues.get(command.queue)
         if queue is None or queue.ready == queue.held_up or queue.settings.paused:
             return nothing_for(command)
+        count_max = command.max if queue.scopes is None else min(command.max, allowance_of(queue, store.time_ms))
+        if not count_max:
+            return nothing_for(command)
         free_slots = self._capacity.free_in_flight(queue, is_sqs)
         if free_slots <= 0:
             error = too_many_in_flight(queue)
@@ -57,7 +61,7 @@ class Dequeuer:
         messages: list[DeliveryResult] = []
         groups: Groups = deque()
         size = 0
-        for _ in range(min(command.max, free_slots)):
+        for _ in range(min(count_max, free_slots)):
             if is_sqs:
                 taken = self._next_in(groups) or life_cycle.take(store, queue)
             else:
@@ -70,6 +74,8 @@ class Dequeuer:
             messages.append(self._deliver(queue, message_id, message, due_ms, consumer, command.wall_ms))
             if context.version >= RUNNING_SINCE:
                 queue.running[message_id] = context.time_ms
+            if queue.scopes is not None:
+                self._count_for_limits(context, queue, message.group, groups)
             size += message.content_bytes
             if size >= DELIVERY_BYTES_MAX:
                 break
@@ -102,6 +108,8 @@ class Dequeuer:
             consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
             messages.append(self._deliver(queue, message_id, message, due_ms, consumer, 0))
             queue.running[message_id] = context.time_ms
+            if queue.scopes is not None:
+                self._count_for_limits(context, queue, message.group, groups)
             size += message.content_bytes
         context.spend(len(messages))
         return {"messages": messages} if messages else nothing_for(command)
@@ -119,10 +127,11 @@ class Dequeuer:
         return None
 
     def _next_with_slot(self, groups: Groups) -> tuple[int, Message] | None:
-        """Like `_next_in`, but skips the queues that have no room for another message in flight."""
+        """Like `_next_in`, but skips the queues whose limits allow no further delivery."""
         store = self._store
         while (taken := self._next_in(groups)) is not None:
-            if len(store.queues[taken[1].queue].in_flight) < store.in_flight_max:
+            queue = store.queues[taken[1].queue]
+            if len(queue.in_flight) < store.in_flight_max and allowance_of(queue, store.time_ms):
                 break
         return taken
 
@@ -153,18 +162,28 @@ class Dequeuer:
 
     def _next_in(self, groups: Groups) -> tuple[int, Message] | None:
         """Returns the next message of one of these message groups, in round-robin order, or None."""
+        store = self._store
         while groups:
             queue, group = groups.popleft()
-            assert queue.groups is not None, "the queue has delivered a message of this group"
-            ready = queue.groups.ready_of(group)
-            position = None if ready is None else ready.first_waiting()
-            if position is None:
+            if queue.scopes is not None and obstacle_of(queue, group, store.time_ms, in_batch=True):
                 continue
-            message_id = queue.groups.id_at(position)
-            message = self._store.messages.get(message_id)
-            if message is not None and message.state == READY and not self._store.is_expired(queue, message):
-                return message_id, message
+            if taken := life_cycle.next_waiting(store, queue, group):
+                return taken
         return None
+
+    def _count_for_limits(self, context: ApplyContext, queue: Queue, group: str, groups: Groups) -> None:
+        """Call this after each delivery from a queue with `scopes`."""
+        store = self._store
+        store.limiter.count_delivery(queue, QUEUE, store.time_ms)
+        if queue.ready > queue.held_up:
+            store.limiter.admits(queue, QUEUE, store.time_ms)
+        if group:
+            store.limiter.count_delivery(queue, group, store.time_ms)
+            if limit_of(queue, group).concurrency != 1:
+                # The next message of the group may join this batch, but only through its turn.
+                if groups and groups[-1] == (queue, group):
+                    groups.pop()
+                store.activate_groups(context)
 
     def _deliver(
         self, queue: Queue, message_id: int, message: Message, due_ms: int, consumer: Consumer | None, wall_ms: int
@@ -190,12 +209,14 @@ class Dequeuer:
     def pop(self, context: ApplyContext, command: Pop) -> DequeueResult:
         queue = self._store.queues.get(command.queue)
         taken = None
-        if queue is not None and not queue.settings.paused:
+        if queue is not None and self._store.deliverable(queue):
             taken = life_cycle.take(self._store, queue)
         if queue is None or taken is None:
             return nothing_for(command)
         message_id, message = taken
         self._store.drop(queue, message_id, message)
+        if queue.scopes is not None:
+            self._count_for_limits(context, queue, message.group, deque())
         queue.counters.delivered += 1
         queue.counters.acknowledged += 1
         if message.deliveries:

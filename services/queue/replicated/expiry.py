@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 
 from .limits import FORGET_EVERY_MS, IDLE_MS, ROOM_IDLE_MS
 from .messages import Message
-from .state import Queue, QueueSettings
+from .state import Queue
 from .store import QueueStore
 
 #: A due time that is always in the past, so the cleanup runs immediately. (0 means never.)
@@ -52,10 +52,9 @@ def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
 
 
 def forget_idle(store: QueueStore, count_max: int | None) -> None:
-    """Deletes up to `count_max` queues that have default settings and were empty for `IDLE_MS`. Keeps a queue that
+    """Deletes up to `count_max` queues that are not configured and were empty for `IDLE_MS`. Keeps a queue that
     is the `dead_letter_queue` of another queue. Also forgets the lists of queues that are no longer used."""
     store.lists.forget_idle(store.time_ms)
-    plain = QueueSettings()
     before_ms = store.time_ms - IDLE_MS
     named = {queue.settings.dead_letter_queue for queue in store.queues.values()}
     idle = [
@@ -63,7 +62,7 @@ def forget_idle(store: QueueStore, count_max: int | None) -> None:
         for queue in store.queues.values()
         if not queue.bytes
         and queue.empty_since_ms <= before_ms
-        and queue.settings == plain
+        and not queue.is_configured
         and queue.name not in named
     ]
     for queue in idle[:count_max]:

@@ -1,6 +1,6 @@
 """Orders the *idle* queues by the time since they became empty. At `queues_max`, the first makes room for a new one.
 
-An idle queue has no message, no setting and no reserved deduplication id.
+An idle queue has no message and no reserved deduplication id, and is not configured.
 No schedule sends to it, and it is not the `dead_letter_queue` of another queue. The order is derived from the queues
 and the schedules, so snapshots omit it.
 """
@@ -10,7 +10,7 @@ from itertools import islice, takewhile
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 
-from .state import PLAIN, Queue
+from .state import Queue
 
 
 class IdleQueues:
@@ -27,7 +27,7 @@ class IdleQueues:
         name = queue.name
         if name in self._since_ms:
             self.discard(name)
-        if queue.bytes or queue.settings != PLAIN or name in self._sources:
+        if queue.bytes or queue.is_configured or name in self._sources:
             return
         if queue.dedup is None or queue.dedup.window.oldest_ms() is None:
             self._since_ms[name] = queue.empty_since_ms

@@ -16,6 +16,7 @@ from mufakat_server.services.base.replicated.versions import (
 )
 
 from . import leftovers
+from .limiter import limit_of, obstacle_of
 from .messages import (
     DEAD,
     DELAYED,
@@ -45,8 +46,8 @@ def cancel(store: QueueStore, queue: Queue, message_id: int, message: Message) -
 def take(store: QueueStore, queue: Queue) -> tuple[int, Message] | None:
     """Pops the next ready message and its id. The caller must then pass it to `store.move` or `store.drop`.
 
-    Drops expired messages on the way. Returns None if no message is ready, or if the current log entry has
-    reached its limit of dropped messages (`expiry_budget`).
+    Drops expired messages on the way, and skips those of closed message groups. Returns None if no message is ready,
+    or if the current log entry has reached its limit of such messages (`expiry_budget`).
     """
     if not queue.ready:
         return None
@@ -57,16 +58,43 @@ def take(store: QueueStore, queue: Queue) -> tuple[int, Message] | None:
                 continue
             assert message.state == READY, (message_id, message.state)
             may_expire = message.expires_ms or queue.settings.message_ttl_ms
-            if not may_expire or not store.is_expired(queue, message):
+            if may_expire and store.is_expired(queue, message):
+                # The periodic cleanup can miss such a message, because it checks only the head of the queue and
+                # drops a limited number of messages per log entry.
+                store.drop(queue, message_id, message)
+                queue.counters.expired += 1
+            elif queue.scopes is None or not message.group:
                 return message_id, message
-            # The message has expired. The periodic cleanup can miss it, because that cleanup checks only the
-            # head of the queue and drops a limited number of messages per log entry.
-            store.drop(queue, message_id, message)
-            queue.counters.expired += 1
+            elif taken := _turn_of_group(store, queue, message_id, message):
+                return taken
             store.expiry_budget -= 1
             if store.expiry_budget <= 0:
                 return None
     return None
+
+
+def _turn_of_group(store: QueueStore, queue: Queue, message_id: int, active: Message) -> tuple[int, Message] | None:
+    """Returns the message that the group of `active` delivers now. Returns None if the group has closed."""
+    group = active.group
+    is_open = obstacle_of(queue, group, store.time_ms) is None
+    if is_open and limit_of(queue, group).concurrency == 1:
+        return message_id, active
+    # With a higher concurrency, an earlier message may have been requeued after this one became active.
+    queue.deactivate(message_id, active)
+    store.changed_groups[queue, group] = None
+    return next_waiting(store, queue, group) if is_open else None
+
+
+def next_waiting(store: QueueStore, queue: Queue, group: str) -> tuple[int, Message] | None:
+    """Returns the first waiting message of a message group and its id, or None if it is delayed or has expired."""
+    assert queue.groups is not None, "the queue has had a message of this group"
+    ready = queue.groups.ready_of(group)
+    position = None if ready is None else ready.first_waiting()
+    if position is None:
+        return None
+    message_id = queue.groups.id_at(position)
+    message = store.messages[message_id]
+    return (message_id, message) if message.state == READY and not store.is_expired(queue, message) else None
 
 
 def extend(

@@ -50,7 +50,8 @@ LIMITS = (
     ),
     Limit(
         "memory_bytes_max", 1 << 30, 1 << 20, 1 << 40,
-        "The part of those bytes that stays in memory: all except the payloads of 512 bytes or more.",
+        "The part of those bytes that stays in memory: all except the payloads of 512 bytes or more. Also 300 for "
+        "each message group with a hold, or with a recent delivery under a rate.",
         since=DISK_LIMIT_SINCE, split_from="bytes_max",
     ),
     Limit(
@@ -129,6 +130,14 @@ DELIVERIES_MAX_DEFAULT = 20
 
 DELIVERIES_MAX_MAX = 1_000_000
 
+#: Highest `concurrency` and `burst`, and the range of `per_second`. The lowest rate is once in 11.6 days.
+CONCURRENCY_MAX, BURST_MAX = 10_000_000, 1_000_000
+PER_SECOND_MIN, PER_SECOND_MAX = 0.000_001, 1_000_000
+#: Bytes added to the name of a message group for its token bucket or hold, and for its exception. Measured: 290, 200.
+BUCKET_OVERHEAD_BYTES, EXCEPTION_OVERHEAD_BYTES = 300, 250
+#: Maximum size of the exceptions of all queues.
+EXCEPTION_BYTES_MAX = 64 << 20
+
 #: Maximum size of the headers of a message, as JSON.
 HEADERS_BYTES_MAX = 64 << 10
 
@@ -189,6 +198,8 @@ DUE_BEFORE_COMMAND_MAX = 100
 EXPIRED_PER_ENTRY_MAX = 1_000
 #: Messages of a redrive, purge or delete: 12 us each.
 SWEPT_PER_ENTRY_MAX = 1_000
+#: Waiting messages whose message groups are checked against changed delivery limits.
+RECHECKED_PER_ENTRY_MAX = 2_000
 #: Idle queues that are deleted.
 FORGOTTEN_PER_ENTRY_MAX = 500
 

@@ -34,10 +34,11 @@ from ..schedules.apply import fire, schedule, unschedule
 from ..schedules.commands import Fire, Schedule, Unschedule
 from ..sweeps.apply import continue_sweep, start_sweep
 from ..sweeps.commands import ContinueSweep, StartSweep
-from . import commands, delays, expiry, life_cycle, queries, snapshots, sweeps
+from . import commands, delays, expiry, life_cycle, limiting, queries, snapshots, sweeps
 from .arrivals import NewMessages
 from .capacity import Capacity, report_disk, total_usage
 from .dequeuing import Dequeuer, with_content, without_content
+from .limiter import QUEUE
 from .limits import (
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
@@ -107,6 +108,9 @@ class QueueMachine:
                 commands.Reject.handled_by(self._reject),
                 commands.Cancel.handled_by(self._cancel),
                 commands.Configure.handled_by(self._configure),
+                commands.ConfigureGroup.handled_by(
+                    lambda context, command: limiting.configure_group(store, capacity, context, command)
+                ),
                 commands.Redrive.handled_by(lambda context, command: sweeps.redrive(store, context, command)),
                 commands.Purge.handled_by(lambda context, command: sweeps.purge(store, context, command)),
                 commands.Delete.handled_by(lambda context, command: sweeps.delete(store, context, command)),
@@ -141,10 +145,10 @@ class QueueMachine:
             context.spend(expiry_budget - self.store.expiry_budget)
         if self.store.changed_groups:
             self.store.activate_groups(context)
-        if self.store.changed_queues:
-            expiry.update_due_times(self.store)
         if self.store.reopened:
             self.store.announce_reopened(context)
+        if self.store.changed_queues:
+            expiry.update_due_times(self.store)
         return result
 
     def has_ready(self, source: Source) -> bool:
@@ -156,8 +160,10 @@ class QueueMachine:
     def may_have_ready(self, source: Source, now_ms: int) -> bool:
         """Like `has_ready`, but also returns True if any queue has an overdue timer, such as the end of a delay. The
         next log entry handles overdue timers, which may make a message ready."""
-        due_ms = self.store.calendar.next_due_ms()
-        return self.has_ready(source) or (due_ms is not None and due_ms <= now_ms)
+        if self.has_ready(source):
+            return True
+        due_ms, bucket = self.store.calendar.next_due_ms(), self.store.limiter.blocking.first()
+        return (due_ms is not None and due_ms <= now_ms) or (bucket is not None and bucket.due_ms <= now_ms)
 
     def can_batch(self, command: Command) -> bool:
         """Returns True if the command is cheap enough to share a log entry with other commands."""
@@ -222,6 +228,8 @@ class QueueMachine:
             left -= expiry.drop_dead_of_all(store, self._capacity.dead_bytes_max, left)
         if left < due_max:
             context.spend(due_max - left)
+        if store.limiter.bucket_bytes or store.limiter.rechecks:
+            limiting.advance(store, context, due_max)
         if store.changed_groups:
             store.activate_groups(context)
         if store.changed_queues:
@@ -234,6 +242,7 @@ class QueueMachine:
             expiry.forget_idle(store, FORGOTTEN_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else None)
         if store.reopened:
             store.announce_reopened(context)
+            expiry.update_due_times(store)
 
     def next_due_ms(self) -> int | None:
         """Returns the cluster time at which `advance` next has work. The result can be up to one second early."""
@@ -246,14 +255,17 @@ class QueueMachine:
         queues_ms = store.queue_calendar.next_due_ms() if store.queues_due else None
         if store.popped.bytes and (popped_ms := store.popped.next_due_ms()) is not None:
             queues_ms = popped_ms if queues_ms is None else min(queues_ms, popped_ms)
+        if (store.limiter.bucket_bytes or store.limiter.rechecks) and (limits_ms := limiting.next_due_ms(store)):
+            queues_ms = limits_ms if queues_ms is None else min(queues_ms, limits_ms)
         if messages_ms is None or queues_ms is None:
             return queues_ms if messages_ms is None else messages_ms
         return min(messages_ms, queues_ms)
 
     def footprint(self) -> Footprint:
         store = self.store
+        tables_bytes = store.dedup_bytes + store.declared_bytes + store.schedules.bytes + store.lists.bytes
         return Footprint(
-            store.bytes - store.large_bytes + store.dedup_bytes + store.declared_bytes + store.schedules.bytes,
+            total_usage(store)["memory_bytes_max"] + tables_bytes,
             min([self.limits.value(name, store.version) for name in total_usage(store)]),
             payload_bytes=store.large_bytes + store.popped.bytes,
         )
@@ -282,7 +294,7 @@ class QueueMachine:
         """Adopts a store from a snapshot or from another state machine."""
         for each in store.schedules.named("", ""):
             store.count_source(each.said.queue, 1)
-        store.changed_queues = dict.fromkeys(store.queues.values())
+        store.changed_queues.update(dict.fromkeys(store.queues.values()))
         expiry.update_due_times(store)
         for queue in store.queues.values():
             if queue.ready:
@@ -404,10 +416,16 @@ class QueueMachine:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return {**message}
+        queue = self.store.queues[message.queue]
+        if command.hold == "group" and not message.group:
+            detail = "The message has no message group; set `hold` to `queue`, or omit it."
+            return {"ok": False, "reason": "bad_request", "detail": detail}
+        if command.hold:
+            limiting.hold(self.store, queue, message.group if command.hold == "group" else QUEUE, command.delay_ms)
         state = life_cycle.requeue(
             self.store,
             context,
-            self.store.queues[message.queue],
+            queue,
             command.msg_id,
             message,
             command.delay_ms,
@@ -503,5 +521,9 @@ class QueueMachine:
         }
         if command.max_bytes is not None and context.version >= DISK_LIMIT_SINCE:
             changes["is_max_bytes_set"] = True
-        self.store.set(queue, msgspec.structs.replace(queue.settings, **{**changes, "labels": labels}))
+        before = queue.settings
+        self.store.set(queue, msgspec.structs.replace(before, **{**changes, "labels": labels}))
+        limiting.on_new_settings(self.store, context, queue, before)
+        if command.paused is False:
+            limiting.end_hold(self.store, queue, QUEUE)
         return {"ok": True}

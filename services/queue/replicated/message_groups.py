@@ -3,7 +3,7 @@
 The queue offers consumers only one message of each message group: the *active* message. The others wait here,
 sorted by position. The next message becomes active when the message group has no message *in progress* (in flight,
 or waiting for a retry). So message groups take turns regardless of their size, and a failing message blocks only
-its own message group.
+its own message group. Delivery limits can activate the next message earlier or later (`limiter`).
 
 The *position* of a message is its sort key, normally its id. A requeued dead letter, or a message moved from another
 queue, gets a new position at the end. A message that was enqueued with a delay does not block later messages, unless
@@ -129,6 +129,9 @@ class MessageGroups:
     def ready_of(self, group: str) -> MessageGroup | None:
         """Returns the waiting and active messages of a message group, or None if it has none."""
         return self._ready.get(group)
+
+    def in_progress(self, group: str) -> int:
+        return self._in_progress.get(group) or 0
 
     def is_free(self, group: str, ready: MessageGroup) -> bool:
         """Returns True if the message group has no active message and no message in progress."""

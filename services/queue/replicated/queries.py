@@ -12,15 +12,21 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from heapq import heapify
+from operator import attrgetter
 from typing import NamedTuple
 
 from mufakat_server.raft.payload_refs import PayloadRef
+from mufakat_server.services.base.replicated.limits import Limits
 
+from .capacity import unset_max_bytes
+from .commands import Configure
+from .limiter import QUEUE, Obstacle, bucket_of, limit_of, obstacle_of
 from .limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
 from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
 from .query_results import (
     DescribeResult,
     FindResult,
+    LimitName,
     MessageResult,
     PeekResult,
     QueueResult,
@@ -42,25 +48,49 @@ STATES: tuple[StateName, ...] = ("ready", "delayed", "in_flight", "dead")
 #: The priority in the cursor of a held-up message. It is below all real priorities, so these messages come last.
 HELD_UP = -1
 
+#: A rate still counts as the limit of a queue for this long after a token has returned.
+JUST_EMPTY_MS = 50
+_OF_GROUP: dict[Obstacle, LimitName] = {
+    "paused": "group_paused",
+    "hold": "group_hold",
+    "concurrency": "group_concurrency",
+    "per_second": "group_per_second",
+}
+
 _CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
 
 
-def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_DEFAULT) -> DescribeResult:
-    """Returns the counts, sizes, counters and settings of a queue. An unknown queue is reported as empty.
-    `max_bytes` is shown if the queue has no such setting of its own."""
+class Shown(NamedTuple):
+    """The parts of a queue's description that depend on the Raft group."""
+
+    #: For a queue that has no such setting of its own.
+    max_bytes: int
+    #: False while `/queue/config` rejects them. A program may send back the settings that it has read.
+    has_delivery_limits: bool
+
+    @classmethod
+    def under(cls, limits: Limits, version: int) -> "Shown":
+        return cls(unset_max_bytes(limits, version), version >= Configure.FIELDS_SINCE["concurrency"])
+
+
+NEWEST = Shown(BYTES_DEFAULT, has_delivery_limits=True)
+
+
+def describe(store: QueueStore, name: str, now_ms: int, shown: Shown = NEWEST) -> DescribeResult:
+    """Returns the counts, sizes, counters and settings of a queue. An unknown queue is reported as empty."""
     queue = store.queues.get(name)
-    described = _described(store, Queue(name) if queue is None else queue, now_ms, max_bytes)
+    described = _described(store, Queue(name) if queue is None else queue, now_ms, shown)
     return {"exists": queue is not None, **described}
 
 
-def rows(store: QueueStore, names: Iterable[str], now_ms: int, max_bytes: int) -> Iterator[QueueResult]:
-    return (_described(store, store.queues[name], now_ms, max_bytes) for name in names if name in store.queues)
+def rows(store: QueueStore, names: Iterable[str], now_ms: int, shown: Shown) -> Iterator[QueueResult]:
+    return (_described(store, store.queues[name], now_ms, shown) for name in names if name in store.queues)
 
 
 def deliverable(store: QueueStore, name: str) -> int:
     """Returns the number of messages that a dequeue from this queue would find."""
     queue = store.queues.get(name)
-    return 0 if queue is None or queue.settings.paused else queue.ready - queue.held_up
+    return 0 if queue is None else store.deliverable(queue)
 
 
 class Counts(NamedTuple):
@@ -124,8 +154,39 @@ def _seconds_since(time_ms: int | None, now_ms: int) -> float | None:
     return None if time_ms is None else max(0, now_ms - time_ms) / 1000
 
 
+def limited_by(store: QueueStore, queue: Queue, now_ms: int) -> LimitName | None:
+    """Returns the limit that holds back the oldest ready message. Returns None if only consumers are missing."""
+    oldest = _oldest_ready(store, queue)
+    if oldest is None:
+        return None
+    if obstacle := _recent_obstacle(queue, QUEUE, now_ms):
+        return obstacle
+    if len(queue.in_flight) >= store.in_flight_max:
+        return "in_flight_per_queue_max"
+    return (
+        _OF_GROUP[obstacle] if oldest.group and (obstacle := _recent_obstacle(queue, oldest.group, now_ms)) else None
+    )
+
+
+def _recent_obstacle(queue: Queue, group: str, now_ms: int) -> Obstacle | None:
+    """A high rate returns tokens faster than a consumer can ask, so a bucket that was just empty counts as empty."""
+    was_empty = not bucket_of(queue, group).tokens(limit_of(queue, group), now_ms - JUST_EMPTY_MS)
+    return obstacle_of(queue, group, now_ms) or ("per_second" if was_empty else None)
+
+
+def held_for_s(queue: Queue, group: str, now_ms: int) -> float | None:
+    """Returns the rest of the hold of a message group or of the queue (""), or None if it has no hold."""
+    return max(0, bucket_of(queue, group).held_until_ms - now_ms) / 1000 or None
+
+
 def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
-    """Returns the time since which the oldest ready message has waited, or None if no message is ready.
+    """Returns the time since which the oldest ready message has waited, or None if no message is ready."""
+    oldest = _oldest_ready(store, queue)
+    return None if oldest is None else oldest.ready_ms
+
+
+def _oldest_ready(store: QueueStore, queue: Queue) -> Message | None:
+    """Returns the message that has been ready longest, or None.
 
     The result is an estimate: only the first messages of each priority and the first held-up message are checked. An
     older message may be further back if it was requeued or belongs to a message group.
@@ -135,10 +196,10 @@ def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
     heads = [head for lane in queue.lanes for head in lane.heads(store.messages.__contains__)]
     if queue.groups is not None and (waiting := queue.groups.waiting.first()) is not None:
         heads.append(queue.groups.id_at(waiting))
-    return min(store.messages[head].ready_ms for head in heads)
+    return min((store.messages[head] for head in sorted(heads)), key=attrgetter("ready_ms"))
 
 
-def _described(store: QueueStore, queue: Queue, now_ms: int, max_bytes: int) -> QueueResult:
+def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> QueueResult:
     counters = queue.counters
     return {
         "queue": queue.name,
@@ -150,6 +211,9 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, max_bytes: int) -> 
         "dead_elsewhere": dead_elsewhere(store, queue),
         "oldest_age_s": _seconds_since(oldest_ready_ms(store, queue), now_ms),
         "oldest_running_s": oldest_running_s(queue, now_ms),
+        "limited_by": limited_by(store, queue, now_ms),
+        "held_for_s": None if queue.scopes is None else held_for_s(queue, QUEUE, now_ms),
+        "exceptions": 0 if queue.scopes is None else len(queue.scopes.exceptions),
         "bytes": queue.shown_bytes,
         "dead_bytes": queue.dead_bytes,
         "enqueued_total": counters.enqueued,
@@ -162,17 +226,17 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, max_bytes: int) -> 
         "purged_total": counters.purged,
         "moved_total": counters.moved,
         "skipped_runs_total": counters.skipped_runs,
-        "settings": _settings(queue.settings, max_bytes),
+        "settings": _settings(queue.settings, shown),
     }
 
 
-def _settings(settings: QueueSettings, max_bytes: int) -> SettingsResult:
+def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
     """Returns the settings with the names and units of `/queue/config`."""
-    return {
+    result: SettingsResult = {
         "visibility": settings.visibility_ms / 1000,
         "max_deliveries": settings.max_deliveries,
         "max_messages": settings.max_messages,
-        "max_bytes": settings.max_bytes if settings.has_max_bytes else max_bytes,
+        "max_bytes": settings.max_bytes if settings.has_max_bytes else shown.max_bytes,
         "message_ttl": settings.message_ttl_ms / 1000 or None,
         "paused": settings.paused,
         "max_dead": settings.max_dead,
@@ -184,6 +248,17 @@ def _settings(settings: QueueSettings, max_bytes: int) -> SettingsResult:
         "dedup_window": settings.dedup_window_ms / 1000,
         "dead_letter_queue": settings.dead_letter_queue or None,
         "labels": dict(settings.labels),
+    }
+    if not shown.has_delivery_limits:
+        return result
+    return {
+        **result,
+        "concurrency": settings.concurrency,
+        "per_second": settings.per_second,
+        "burst": settings.burst,
+        "group_concurrency": settings.group_concurrency,
+        "group_per_second": settings.group_per_second,
+        "group_burst": settings.group_burst,
     }
 
 

@@ -6,6 +6,11 @@ from mufakat_server.raft.payload_refs import PayloadRef
 
 #: The name of a message's state in the API.
 StateName = Literal["ready", "in_flight", "delayed", "dead"]
+#: What can hold back a ready message, apart from missing consumers.
+LimitName = Literal[
+    "paused", "hold", "concurrency", "per_second", "in_flight_per_queue_max",
+    "group_paused", "group_hold", "group_concurrency", "group_per_second",
+]  # fmt: skip
 
 
 class SettingsResult(TypedDict):
@@ -24,6 +29,12 @@ class SettingsResult(TypedDict):
     dedup_window: float
     dead_letter_queue: str | None
     labels: dict[str, str]
+    concurrency: NotRequired[int]
+    per_second: NotRequired[float]
+    burst: NotRequired[int]
+    group_concurrency: NotRequired[int]
+    group_per_second: NotRequired[float]
+    group_burst: NotRequired[int]
 
 
 class QueueResult(TypedDict):
@@ -36,6 +47,9 @@ class QueueResult(TypedDict):
     dead_elsewhere: int
     oldest_age_s: float | None
     oldest_running_s: float | None
+    limited_by: LimitName | None
+    held_for_s: float | None
+    exceptions: int
     bytes: int
     dead_bytes: int
     enqueued_total: int

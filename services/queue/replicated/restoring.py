@@ -36,6 +36,7 @@ class Restorer:
         self._groups: dict[str, dict[str, tuple[Details, list[int]]]] = {}
         #: By queue and priority: the delivery order of the messages that were never delivered.
         self._orders: dict[tuple[str, int], Fifo] = {}
+        self._requeued: list[int] = []
 
     def restore_messages(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
         """Restores messages in id order. In a snapshot from an old release, messages have a copy of their queue's
@@ -129,6 +130,10 @@ class Restorer:
             order = self._orders[name, priority] = self._store.queues[name].lane(priority).fresh = Fifo()
         order.extend(ids)
 
+    def restore_requeued(self, ids: list[int]) -> None:
+        """Activates requeued messages. Under delivery limits, the other state does not tell which are active."""
+        self._requeued += ids
+
     def finish(self) -> None:
         """Restores the message groups and their active messages. Call this after the last record."""
         for name in self._groups:
@@ -161,8 +166,13 @@ class Restorer:
         """Activates the first requeued message of each message group. Skips a group that already has a message that
         is active, in flight or waiting for a retry."""
         store = self._store
+        for message_id in self._requeued:
+            requeued = store.messages[message_id]
+            queue = store.queues[requeued.queue]
+            self._activate_all(queue, (message_id,))
+            queue.lane(requeued.priority).returned.add(message_id)
         for queue, group in store.changed_groups:
-            ready = None if queue.groups is None else queue.groups.ready_of(group)
+            ready = None if queue.groups is None or queue.scopes is not None else queue.groups.ready_of(group)
             if queue.groups is None or ready is None or not queue.groups.is_free(group, ready):
                 continue
             for position in ready.waiting:

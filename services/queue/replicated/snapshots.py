@@ -15,6 +15,8 @@ records are then produced lazily while the state machine keeps running.
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
 | `["popped", [[id, fields of Message...]...]]` | see `PoppedPayloads` |
 | `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
+| `["scopes", ...]`, `["exceptions", ...]`, `["buckets", ...]` | delivery limits; see `Limiter.records` |
+| `["requeued", queue, [id...]]` | for a queue with delivery limits: the requeued messages that are active |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
 | `["scope", queue, fields of MoveScope...]` | every queue with a running move; after the messages |
@@ -84,6 +86,7 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
     running: list[tuple[str, list[int], list[int]]] = []
     scopes: list[list[Any]] = []
+    limits: list[Iterator[list[Any]]] = []
     for queue in store.queues.values():
         settings = _without_end([*msgspec.structs.astuple(queue.settings)], SETTINGS, _PLAIN)
         counters = _without_end([*msgspec.structs.astuple(queue.counters)], COUNTERS, _NO_COUNTERS)
@@ -96,6 +99,9 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
             running.append((queue.name, [*queue.running], [*queue.running.values()]))
         if queue.move_scope is not None:
             scopes.append(["scope", queue.name, *msgspec.structs.astuple(queue.move_scope)])
+        if queue.scopes is not None:
+            requeued = [each for lane in queue.lanes for each in lane.returned] if queue.groups is not None else []
+            limits += store.limiter.records(queue, queue.scopes), _requeued_records(store, queue.name, requeued)
         has_stale = sum([len(lane.fresh) + len(lane.returned) for lane in queue.lanes]) != queue.ready - queue.held_up
         orders.extend((queue.name, lane.priority, lane.fresh.copy(), has_stale) for lane in queue.lanes)
     messages = store.messages.copy()
@@ -106,7 +112,7 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
     )
     popped = _records_with_refs("popped", store.popped.table.copy())
     rest: Iterator[Record] = chain(
-        store.schedules.records(), store.moves.records(), scopes, popped, store.lists.records()
+        store.schedules.records(), store.moves.records(), scopes, popped, store.lists.records(), *limits
     )
     if any(each.deleted for each in store.sweeps.scopes.values()):
         return chain(heads, store.sweeps.records(), records, rest)
@@ -117,6 +123,11 @@ def _running_records(running: list[tuple[str, list[int], list[int]]]) -> Iterato
     for name, ids, times in running:
         for first in range(0, len(ids), IDS_PER_RECORD):
             yield ["running", name, ids[first : first + IDS_PER_RECORD], times[first : first + IDS_PER_RECORD]]
+
+
+def _requeued_records(store: QueueStore, name: str, ids: list[int]) -> Iterator[list[Any]]:
+    ids = [each for each in ids if store.messages[each].group]
+    return (["requeued", name, ids[first : first + IDS_PER_RECORD]] for first in range(0, len(ids), IDS_PER_RECORD))
 
 
 def _dedup_records(recent: list[tuple[str, list[tuple[int, int, str]]]]) -> Iterator[list[Any]]:
@@ -240,6 +251,10 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 store.queues[name].ids.window.hashed.restore(offset, chunk)
             case ["order", name, priority, ids]:
                 restorer.restore_order(name, priority, ids)
+            case ["scopes" | "exceptions" | "buckets", name, _]:
+                store.limiter.restore(store.queues[name], record)
+            case ["requeued", _, ids]:
+                restorer.restore_requeued(ids)
             case ["schedules" | "schedule", *_]:
                 store.schedules.restore(record)
             case ["moves" | "move", *_]:

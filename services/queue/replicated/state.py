@@ -6,7 +6,7 @@ store makes all decisions and tells the `Queue` about each change, so that the `
 Higher priorities are delivered first. Within a priority, requeued messages come first, oldest first, because they
 were already at the front. The other messages follow in the order in which they became ready.
 
-As in SQS FIFO queues, a *message group* delivers one message at a time: its *active* message. The rest are *held up*.
+As in SQS FIFO queues, a *message group* offers one message at a time: its *active* message. The rest are *held up*.
 """
 
 from bisect import bisect_left
@@ -39,6 +39,7 @@ from .limits import (
 from .message_groups import MessageGroups
 from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 from .results import Limit
+from .scopes import Scopes
 
 #: Maximum number of times that `pause_ms` multiplies the retry delay by `retry_factor`.
 GROWTHS_MAX = 1_000
@@ -94,6 +95,21 @@ class QueueSettings(msgspec.Struct, frozen=True):
     labels: Labels = ()
     #: True if `max_bytes` was set in log version `DISK_LIMIT_SINCE` or later. Older versions did not record that.
     is_max_bytes_set: bool = False
+    #: The delivery limits of the queue, and of each message group without an exception; see `DeliveryLimit`.
+    concurrency: int = 0
+    per_second: float = 0.0
+    burst: int = 0
+    group_concurrency: int = 1
+    group_per_second: float = 0.0
+    group_burst: int = 0
+
+    @property
+    def own_limits(self) -> tuple[int, float, int]:
+        return self.concurrency, self.per_second, self.burst
+
+    @property
+    def group_limits(self) -> tuple[int, float, int]:
+        return self.group_concurrency, self.group_per_second, self.group_burst
 
     @property
     def has_max_bytes(self) -> bool:
@@ -195,8 +211,8 @@ def iter_sorted(heap: list[int]) -> Iterator[int]:
 class Queue:
     __slots__ = (
         "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dedup", "delayed", "due_ms", "empty_since_ms",
-        "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "running", "settings",
-        "turn",
+        "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "running", "scopes",
+        "settings", "turn",
     )  # fmt: skip
 
     def __init__(
@@ -213,6 +229,8 @@ class Queue:
         #: The message groups and the reserved `dedup_id`s. Both tables are created on first use.
         self.groups: MessageGroups | None = None
         self.dedup: DedupIds | None = None
+        #: None if the queue never had a delivery limit. Such a queue skips all their checks.
+        self.scopes: Scopes | None = None
         #: Set while a move from this queue is running.
         self.move_scope: MoveScope | None = None
         #: Ids of the messages in flight. Sort them before iterating: the order of a set can differ between nodes.
@@ -235,6 +253,23 @@ class Queue:
 
     def __len__(self) -> int:
         return self.ready + len(self.in_flight) + len(self.delayed) + len(self.dead)
+
+    @property
+    def is_configured(self) -> bool:
+        """True if the queue has a setting, an exception, a hold or a recent delivery under a rate."""
+        scopes = self.scopes
+        return self.settings != PLAIN or (scopes is not None and scopes.exception_bytes + scopes.bucket_bytes > 0)
+
+    def ensure_scopes(self) -> Scopes:
+        if self.scopes is None:
+            self.scopes = Scopes()
+        return self.scopes
+
+    def in_progress(self, group: str) -> int:
+        """Counts the messages that use the concurrency of a message group, or of the queue if `group` is ""."""
+        if not group:
+            return len(self.in_flight)
+        return 0 if self.groups is None else self.groups.in_progress(group)
 
     @property
     def shown_bytes(self) -> int:
@@ -341,6 +376,13 @@ class Queue:
         self.ready -= 1
         self.held_up -= 1
         self.enter(message_id, message, active=True)
+
+    def deactivate(self, message_id: int, message: Message) -> None:
+        """Makes an active message wait in its message group again. The caller has popped its id from the lane."""
+        groups = self._known_groups()
+        groups.leave(message.group, message_id, message)
+        groups.enter(message.group, message_id, message)
+        self.held_up += 1
 
     def enter_new(self, ids: Sequence[int], messages: Sequence[Message]) -> int:
         """Like `enter`, for a batch of new messages. Returns how many are ready and have no message group."""

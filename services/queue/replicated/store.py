@@ -33,6 +33,7 @@ from .commands import Enqueue
 from .deadlines import DeadlineCalendar
 from .events import READY_TOPIC
 from .idle import IdleQueues
+from .limiter import QUEUE, Limiter, allowance_of
 from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
 from .message_table import MessageTable
 from .messages import (
@@ -72,7 +73,7 @@ class QueueStore:
         self.dead_letter_queues: dict[str, int] = {}
         #: The limit `in_flight_per_queue_max` as of the last entry.
         self.in_flight_max = 0
-        #: The queues that sets had to skip before this entry. They are announced after the command.
+        #: The queues that a limit or setting may have stopped holding back. They are announced after the command.
         self.reopened: dict[str, None] = {}
         #: Sum of `Message.counted_bytes` over all messages.
         self.bytes = 0
@@ -99,6 +100,7 @@ class QueueStore:
         self.queues_due = 0
         #: The queues that this entry changed (a dict as an ordered set). Each gets a new `due_ms` after the command.
         self.changed_queues: dict[Queue, None] = {}
+        self.limiter = Limiter(self.changed_queues)
         #: The next full hour of cluster time, at which idle queues are deleted.
         self.forget_at_ms = 0
         #: True if the last entry did not delete all idle queues. The next entry continues.
@@ -116,8 +118,8 @@ class QueueStore:
 
     @property
     def declared_bytes(self) -> int:
-        """The memory of all queues, their labels and the stored lists, without messages."""
-        return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.lists.bytes
+        """The memory of all queues, their labels and their exceptions, without messages."""
+        return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.limiter.exception_bytes
 
     def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
         """Adds a message to a queue and returns its id. Pass `message_id` for a message from another queue."""
@@ -310,14 +312,18 @@ class QueueStore:
         """Call this while the message is still in flight."""
         if message_id in queue.running:
             del queue.running[message_id]
-        if queue.ready and len(queue.in_flight) == self.in_flight_max:
+        if queue.ready and (queue.settings.concurrency or len(queue.in_flight) == self.in_flight_max):
             self.reopened[queue.name] = None
 
+    def deliverable(self, queue: Queue) -> int:
+        """Returns the number of messages that a dequeue would find. Some may have expired or be in a closed group."""
+        if queue.scopes is not None:
+            return min(queue.ready - queue.held_up, allowance_of(queue, self.time_ms))
+        return 0 if queue.settings.paused else queue.ready - queue.held_up
+
     def available(self, queue: Queue) -> int:
-        """Returns the number of messages that the queue can deliver to a set. It may be negative."""
-        if queue.settings.paused:
-            return 0
-        return min(queue.ready - queue.held_up, self.in_flight_max - len(queue.in_flight))
+        """Like `deliverable`, for a set, which skips a queue with too many messages in flight. It may be negative."""
+        return min(self.deliverable(queue), self.in_flight_max - len(queue.in_flight))
 
     def remove(self, queue: Queue, message_id: int, message: Message) -> None:
         """Removes a message, and also its id from the lane."""
@@ -444,7 +450,12 @@ class QueueStore:
         for queue, group in self.changed_groups:
             groups = queue.groups
             waiting = None if groups is None else groups.ready_of(group)
-            if groups is None or waiting is None or not groups.is_free(group, waiting):
+            if groups is None or waiting is None or waiting.active:
+                continue
+            if queue.scopes is None:
+                if not groups.is_free(group, waiting):
+                    continue
+            elif not self.limiter.admits(queue, group, self.time_ms):
                 continue
             while (position := waiting.first_waiting()) is not None:
                 message_id = groups.id_at(position)
@@ -476,12 +487,12 @@ class QueueStore:
             self.announce_ready(context, queue)
 
     def announce_ready(self, context: ApplyContext, queue: Queue) -> None:
-        """Offers the queue to its sets, and wakes the consumers that wait at this node, unless the queue is paused.
+        """Offers the queue to its sets, and wakes the consumers that wait at this node, unless the queue is closed.
 
         Call this whenever `available` may have become positive. Otherwise a node that has built the line of a set
         earlier would skip the queue, and the replicas would differ.
         """
-        if not queue.settings.paused:
+        if not queue.settings.paused if queue.scopes is None else self.limiter.admits(queue, QUEUE, self.time_ms):
             context.events.append((READY_TOPIC, queue.name))
             if queue.name not in self.offers.names:
                 self.offers.add(queue.name)
@@ -544,6 +555,7 @@ class QueueStore:
         del self.queues[queue.name]
         self.idle.discard(queue.name)
         self.offers.discard(queue.name)
+        self.garbage += self.limiter.take_parts(queue)
         self._count_dead_letter_queue(queue, queue.settings.dead_letter_queue, -1)
         self.label_bytes -= labels_bytes(queue.settings.labels)
         self.forget_recent_ids(queue)

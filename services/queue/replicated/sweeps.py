@@ -14,7 +14,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import AGES_SINCE, BOUNDED_SINCE, LIMITED_REDRIVE_SINCE
 
 from ..sweeps.scope import NO_SCOPE
-from . import leftovers
+from . import leftovers, limiting
 from .commands import Delete, Purge, Redrive
 from .limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
@@ -106,7 +106,7 @@ def delete(store: QueueStore, context: ApplyContext, command: Delete) -> SweepRe
         return {"ok": False, "reason": "in_flight", "in_flight": len(queue.in_flight)}
     result = _drop(store, context, queue, frozenset(ALL_STATES), before_id, command.after_id)
     if not result["more"]:
-        _end(store, queue)
+        _end(store, context, queue)
     return {**result, "deleted": True}
 
 
@@ -120,12 +120,14 @@ def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete) ->
     return {"ok": True, "purged": len(found), "more": more, "before_id": command.before_id, "after_id": after_id}
 
 
-def _end(store: QueueStore, queue: Queue) -> None:
+def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
     store.forget_recent_ids(queue)
     if not queue.bytes:
         store.forget(queue)
         return
+    before = queue.settings
     store.set(queue, QueueSettings())
+    limiting.on_new_settings(store, context, queue, before)
     queue.counters = QueueCounters(enqueued=len(queue))
 
 

@@ -57,6 +57,7 @@ EXAMPLES: list[tuple[Command, str]] = [
     (queue.EnqueueBatch((NEW_MESSAGE,) * 2, ((S, S, False, B),) * 2), "queue.enq_batch q, q"),
     (queue.Dequeue("q", consumer=S), "queue.deq q"),
     (queue.Receive("q", consumer=S), "queue.receive q"),
+    (queue.ConfigureGroup("q", S, paused=True), "queue.config q"),
     (queue.DequeueFromSet(b"id", ("q", S), consumer=S), "queue.deq"),
     (queue.Pop("q"), "queue.pop q"),
     (queue.Ack(7, S), "queue.ack message 7"),

@@ -262,6 +262,12 @@ async def test_config_and_stats_use_the_same_setting_names_and_units(served):
         "dedup_window": 7,
         "dead_letter_queue": None,
         "labels": {"team": "post"},
+        "concurrency": 4,
+        "per_second": 0.5,
+        "burst": 2,
+        "group_concurrency": 0,
+        "group_per_second": 30,
+        "group_burst": 6,
     }
     await served.upgrade().ok("config", {"queue": "q", **settings})
     await served.ok("push", {"queue": "q", "payload": 1})

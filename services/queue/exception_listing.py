@@ -1,0 +1,51 @@
+"""Lists the message groups of a queue that have an exception or a hold (`queue.exceptions`)."""
+
+from itertools import islice
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from mufakat_server.common.names import Name
+from mufakat_server.services.base.api.answers import Answer
+
+from .bodies import QUEUE_DEFAULT
+from .replicated.limiter import exception_of
+from .replicated.limits import LIST_MAX
+from .replicated.queries import held_for_s
+from .replicated.state import Queue
+
+
+class ExceptionsQuery(Struct, forbid_unknown_fields=True):
+    queue: Name = QUEUE_DEFAULT
+    after: Annotated[str, Meta(description="the `next` of the previous page")] = ""
+    limit: Annotated[int, Meta(ge=1, le=LIST_MAX)] = 100
+
+
+class ExceptionRow(Struct):
+    """A null limit follows the setting of the queue. `held_for_s` is the rest of a hold, or null."""
+
+    group: str
+    concurrency: int | None
+    per_second: float | None
+    burst: int | None
+    paused: bool
+    held_for_s: float | None
+
+
+class Exceptions(Answer, kw_only=True):
+    """Pass `next` as `after` to get the next page; it is null on the last page."""
+
+    exceptions: list[ExceptionRow]
+    next: str | None
+
+
+def exceptions_of(queue: Queue | None, query: ExceptionsQuery, now_ms: int) -> Exceptions:
+    if queue is None or queue.scopes is None:
+        return Exceptions(exceptions=[], next=None)
+    groups, rows = list(islice(queue.scopes.listed.after(query.after), query.limit + 1)), []
+    for group in groups[: query.limit]:
+        own, held_s = exception_of(queue, group), held_for_s(queue, group, now_ms)
+        # A hold that has ended is forgotten only by the next log entry.
+        if held_s is not None or group in queue.scopes.exceptions:
+            rows.append(ExceptionRow(group, own.concurrency, own.per_second, own.burst or None, own.paused, held_s))
+    return Exceptions(exceptions=rows, next=groups[-2] if len(groups) > query.limit else None)

@@ -1,0 +1,121 @@
+"""The arithmetic of delivery limits: token buckets, and the order of their timers. `limiter` applies them.
+
+A bucket counts in integers, so that no rounding error can add up to an extra delivery.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from mufakat_server.common.structures.sorted_set import SortedSet
+
+#: One delivery, in the units of `Bucket.used`.
+TOKEN = 10**12
+#: The default burst is the deliveries of this time, and at least one.
+BURST_MS = 100
+#: Greater than any number of messages.
+UNLIMITED = 1 << 62
+
+
+class DeliveryLimit(NamedTuple):
+    """The limits of a queue, or of one of its message groups. 0 means no limit, or the default burst."""
+
+    concurrency: int
+    per_second: float
+    burst: int
+    paused: bool
+
+    @property
+    def refill(self) -> int:
+        """The units that return to the bucket in each millisecond."""
+        return round(self.per_second * (TOKEN // 1000))
+
+    @property
+    def capacity(self) -> int:
+        return self.burst * TOKEN or max(TOKEN, self.refill * BURST_MS)
+
+
+class Bucket(Struct, frozen=True, order=True, gc=False):
+    """The recent deliveries and the hold of a queue or message group. Snapshots store the fields in this order.
+
+    A bucket does not store its limit. So a changed limit applies to all message groups without a visit to each.
+    """
+
+    #: The time at which the bucket is checked again.
+    due_ms: int
+    queue: str
+    #: Empty for the queue itself.
+    group: str
+    #: The units that were missing from a full bucket at `used_ms`.
+    used: int = 0
+    used_ms: int = 0
+    held_until_ms: int = 0
+    #: True if a message waits for `due_ms`. Otherwise the bucket can be forgotten at that time.
+    is_blocking: bool = False
+
+    def used_at(self, limit: DeliveryLimit, now_ms: int) -> int:
+        if not limit.per_second:
+            return 0
+        return max(0, min(self.used, limit.capacity) - max(0, now_ms - self.used_ms) * limit.refill)
+
+    def tokens(self, limit: DeliveryLimit, now_ms: int) -> int:
+        """Returns the number of deliveries that the rate allows now."""
+        return (limit.capacity - self.used_at(limit, now_ms)) // TOKEN if limit.per_second else UNLIMITED
+
+    def opens_ms(self, limit: DeliveryLimit) -> int:
+        """Returns the time from which the rate and the hold allow a delivery."""
+        return self._refilled_ms(limit, limit.capacity - TOKEN)
+
+    def ends_ms(self, limit: DeliveryLimit) -> int:
+        """Returns the time from which this bucket equals a new one."""
+        return self._refilled_ms(limit, 0)
+
+    def _refilled_ms(self, limit: DeliveryLimit, used_max: int) -> int:
+        excess = min(self.used, limit.capacity) - used_max if limit.per_second else 0
+        # The negations round the division up.
+        return max(self.held_until_ms, self.used_ms - (-excess // limit.refill) if excess > 0 else 0)
+
+
+class BucketTimers:
+    """Sorts buckets by `due_ms`. Each queue has a set of its own, so that a delete need not visit its buckets."""
+
+    def __init__(self) -> None:
+        self._by_queue: dict[str, SortedSet[Bucket]] = {}
+        #: The first bucket of each queue.
+        self._firsts: SortedSet[Bucket] = SortedSet()
+
+    def __bool__(self) -> bool:
+        return bool(self._by_queue)
+
+    def first(self) -> Bucket | None:
+        return self._firsts.first()
+
+    def of(self, queue: str) -> Iterable[Bucket]:
+        return self._by_queue.get(queue, ())
+
+    def add(self, bucket: Bucket) -> None:
+        own = self._detach(bucket.queue)
+        own.add(bucket)
+        self._attach(own)
+
+    def remove(self, bucket: Bucket) -> None:
+        own = self._detach(bucket.queue)
+        own.remove(bucket)
+        self._attach(own)
+
+    def take_parts(self, queue: str) -> list[list[Bucket]]:
+        """Removes the buckets of a queue. Returns them in small parts, for the caller to free gradually."""
+        return self._detach(queue).take_parts()
+
+    def _detach(self, queue: str) -> SortedSet[Bucket]:
+        if queue not in self._by_queue:
+            return SortedSet()
+        own = self._by_queue.pop(queue)
+        self._firsts.remove(next(iter(own)))
+        return own
+
+    def _attach(self, own: SortedSet[Bucket]) -> None:
+        if (first := own.first()) is not None:
+            self._by_queue[first.queue] = own
+            self._firsts.add(first)

@@ -1,0 +1,100 @@
+"""Judges the deliveries of a `Driver` against the delivery limits, from the commands and their results alone.
+
+The model keeps every delivery time, and has no timer and no active message. It uses exact fractions.
+"""
+
+from collections import defaultdict
+from fractions import Fraction
+
+from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
+
+PLAIN = {"concurrency": 0, "per_second": 0, "burst": 0, "paused": False}
+PLAIN |= {"group_concurrency": 1, "group_per_second": 0, "group_burst": 0}
+
+
+class LimitsModel:
+    """A *scope* is `(queue, group)`. The group "" is the queue itself."""
+
+    def __init__(self):
+        self.settings = defaultdict(lambda: dict(PLAIN))
+        self.exceptions = defaultdict(dict)
+        self.held_until_ms = defaultdict(int)
+        #: The times of the deliveries, since the scope's rate or burst last changed.
+        self.times = defaultdict(list)
+        #: The time from which the deliveries under an earlier rate or burst have no effect.
+        self.settled_ms = defaultdict(int)
+
+    def limit(self, scope):
+        """Returns the concurrency, the rate per millisecond, the burst, and whether the scope is paused."""
+        settings, own = self.settings[scope[0]], self.exceptions[scope]
+        if scope[1]:
+            burst = own.get("burst") or (0 if "per_second" in own else settings["group_burst"])
+            settings = {name: settings.get(f"group_{name}", False) for name in PLAIN} | own | {"burst": burst}
+        rate = Fraction(settings["per_second"]) / 1000
+        return settings["concurrency"], rate, settings["burst"] or max(1, 100 * rate), settings["paused"]
+
+    def change(self, command, now_ms, scopes):
+        """Applies a successful command that is not a dequeue. `scopes` are all that the test uses."""
+        before = {scope: self.limit(scope)[1:3] for scope in scopes}
+        if isinstance(command, commands.Configure | commands.ConfigureGroup):
+            scope = command.queue, getattr(command, "group", "")
+            fields = self.exceptions[scope] if scope[1] else self.settings[command.queue]
+            fields |= {name: value for name in PLAIN if (value := getattr(command, name, None)) is not None}
+            if getattr(command, "reset", False):
+                fields.clear()
+            if command.paused is False or getattr(command, "reset", False):
+                self.held_until_ms[scope] = 0
+        elif isinstance(command, commands.Delete):
+            self.settings.pop(command.queue, None)
+            for scope in (each for each in scopes if each[0] == command.queue):
+                self.exceptions[scope], self.held_until_ms[scope], self.times[scope] = {}, 0, []
+        for scope in scopes:
+            _, rate, burst, _ = self.limit(scope)
+            if (rate, burst) != before[scope]:
+                self.times[scope], self.settled_ms[scope] = [], now_ms + (burst / rate if rate else 0)
+
+    def hold(self, scope, until_ms):
+        self.held_until_ms[scope] = max(self.held_until_ms[scope], until_ms)
+
+    def obstacle(self, scope, now_ms, in_progress):
+        """Returns the limit that forbids another delivery, or None."""
+        concurrency, rate, burst, paused = self.limit(scope)
+        if paused:
+            return "paused"
+        if self.held_until_ms[scope] > now_ms:
+            return "hold"
+        if 0 < concurrency <= in_progress:
+            return "concurrency"
+        earlier = enumerate(reversed(self.times[scope]), 2)
+        return "rate" if rate and any(count > burst + rate * (now_ms - ms) for count, ms in earlier) else None
+
+    def deliver(self, scope, now_ms):
+        self.times[scope].append(now_ms)
+        if now_ms < self.settled_ms[scope]:
+            _, rate, burst, _ = self.limit(scope)
+            self.settled_ms[scope] = now_ms + burst / rate
+
+    def allowed(self, store, now_ms):
+        """Returns the queues that certainly have a ready message which no limit holds back."""
+        counts = in_progress(store)
+        return {
+            message.queue
+            for _, message in store.messages.items()
+            if message.state == READY
+            and all(
+                now_ms >= self.settled_ms[scope] and not self.obstacle(scope, now_ms, counts[scope])
+                for scope in {(message.queue, ""), (message.queue, message.group)}
+            )
+        }
+
+
+def in_progress(store):
+    """Returns the number of messages that count towards the concurrency of each scope."""
+    counts = defaultdict(int)
+    for _, message in store.messages.items():
+        counts[message.queue, ""] += message.state == IN_FLIGHT
+        if message.group:
+            is_retried = message.state == DELAYED and message.receipt > 0
+            counts[message.queue, message.group] += message.state == IN_FLIGHT or is_retried
+    return counts

@@ -1,0 +1,252 @@
+"""Tests the requests and the edges of delivery limits. `test_limits_random` covers their rules in general."""
+
+import asyncio
+
+import pytest
+
+from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.queue.replicated import capacity, limiting, queries
+from mufakat_server.services.queue.replicated.commands import (
+    Ack,
+    Cancel,
+    Configure,
+    ConfigureGroup,
+    Delete,
+    Dequeue,
+    Enqueue,
+    Nack,
+    Pop,
+)
+from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, IDLE_MS
+from tests.helpers import eventually
+
+DAY_MS = 86_400_000
+
+
+def fill(queue, groups):
+    """Enqueues one message for each letter, which is its message group. A space means no group."""
+    for group in groups:
+        queue(Enqueue("q", group.encode(), group=group.strip()))
+
+
+def taken(queue, count=100, after_ms=0, **options):
+    messages = queue(Dequeue("q", count, 10 * DAY_MS, **options), after_ms)["messages"]
+    return b"".join(each["payload"] for each in messages).decode()
+
+
+def limited_by(queue):
+    return queries.describe(queue.machine.store, "q", queue.time_ms)["limited_by"]
+
+
+def test_groups_take_turns_up_to_their_own_concurrency(queue):
+    queue(Configure("q", group_concurrency=2))
+    queue(ConfigureGroup("q", "b", concurrency=0))
+    queue(ConfigureGroup("q", "c", paused=True))
+    fill(queue, "aaaabbbbcc  ")
+
+    assert taken(queue, several=True) == "ab  abbb"
+
+
+def test_requeued_message_goes_ahead_of_the_later_ones_of_its_group(queue):
+    queue(Configure("q", group_concurrency=3))
+    fill(queue, "aaa")
+    taken(queue, 1)
+
+    queue(Nack(1))
+
+    assert [each["msg_id"] for each in queue(Dequeue("q", 9))["messages"]] == ["1", "2", "3"]
+
+
+def test_batch_of_one_group_counts_towards_its_rate(queue):
+    queue(Configure("q", group_per_second=1, group_burst=3))
+    fill(queue, "aaaaa")
+
+    assert taken(queue, several=True) == "aaa"
+
+
+@pytest.mark.parametrize("scope", ["", "group_"])
+def test_rate_needs_a_timer_only_while_a_message_waits_for_it(queue, scope):
+    queue(Configure("q", **{f"{scope}per_second": 0.1}))
+    fill(queue, "a")
+    queue(Pop("q"))
+    assert queue.machine.next_due_ms() is None
+
+    fill(queue, "a")
+    assert (queue.machine.next_due_ms(), limited_by(queue)) == (queue.time_ms + 10_000, f"{scope}per_second")
+    queue.advance(10_000)
+    assert (queue.machine.next_due_ms(), queue(Pop("q"))["ok"]) == (None, True)
+
+    queue.advance(10_000)
+    assert queue.machine.used()["memory_bytes_max"] == 0
+
+
+@pytest.mark.parametrize("scope", ["", "group_"])
+def test_changed_rate_applies_at_once(queue, scope):
+    queue(Configure("q", group_concurrency=0, **{f"{scope}per_second": 1_000}))
+    fill(queue, "a" * 110)
+    assert len(taken(queue, 200)) == 100
+
+    queue(Configure("q", **{f"{scope}per_second": 1 / 60}))
+    assert (taken(queue, after_ms=59_000), taken(queue, after_ms=1_000)) == ("", "a")
+    queue(Configure("q", **{f"{scope}per_second": 10}))
+    assert taken(queue, after_ms=100) == "a"
+
+
+def test_higher_limit_reaches_all_groups_in_bounded_steps(queue, monkeypatch):
+    monkeypatch.setattr(limiting, "RECHECKED_PER_ENTRY_MAX", 2)
+    fill(queue, "abcdeabcde")
+    taken(queue)
+
+    queue(Configure("q", group_concurrency=2))
+    steps = [queries.deliverable(queue.machine.store, "q")]
+    while queue.machine.next_due_ms() <= queue.time_ms:
+        queue = queue.restored()
+        queue.advance(0)
+        steps.append(queries.deliverable(queue.machine.store, "q"))
+
+    assert steps == [2, 4, 5]
+
+
+@pytest.mark.parametrize(("hold", "during", "limit"), [("group", "b", "group_hold"), ("queue", "", "hold")])
+def test_hold_lasts_until_its_delay_ends(queue, hold, during, limit):
+    queue(Configure("q", group_concurrency=0))
+    fill(queue, "aa")
+    taken(queue, 1)
+    fill(queue, "b")
+
+    queue(Nack(1, delay_ms=5_000, hold=hold))
+
+    assert (taken(queue, after_ms=4_999), limited_by(queue)) == (during, limit)
+    assert sorted(during + taken(queue, after_ms=1)) == ["a", "a", "b"]
+
+
+@pytest.mark.parametrize(
+    "change", [ConfigureGroup("q", "a", paused=True), Nack(1, delay_ms=3 * DAY_MS, hold="queue")]
+)
+def test_queue_with_an_exception_or_a_hold_is_not_forgotten(queue, change):
+    fill(queue, "a")
+    taken(queue)
+    queue(change)
+    queue(Ack(1) if isinstance(change, ConfigureGroup) else Cancel((1,)))
+
+    queue.advance(IDLE_MS + FORGET_EVERY_MS)
+    assert "q" in queue.machine.store.queues
+    queue(ConfigureGroup("q", "a", reset=True))
+    queue.advance(3 * DAY_MS)
+    assert "q" not in queue.machine.store.queues
+
+
+def test_delete_removes_exceptions_holds_and_their_memory(queue):
+    queue(ConfigureGroup("q", "a", per_second=0.001))
+    fill(queue, "aa")
+    queue(Pop("q"))
+
+    queue(Delete("q"))
+
+    assert (queue.machine.footprint().data_bytes, queue.machine.next_due_ms()) == (0, None)
+
+
+def test_exceptions_have_a_limit_that_allows_changes_and_removals(queue, monkeypatch):
+    monkeypatch.setattr(capacity, "EXCEPTION_BYTES_MAX", 300)
+    changes = [("a", {"paused": True}), ("b", {"paused": True}), ("a", {"burst": 2}), ("a", {"reset": True})]
+
+    results = [queue(ConfigureGroup("q", group, **fields))["ok"] for group, fields in (*changes, changes[1])]
+
+    assert results == [True, False, True, True, True]
+
+
+def test_statistics_name_the_limit_of_the_oldest_message(queue):
+    fill(queue, "aa")
+    found = [limited_by(queue)]
+    taken(queue)
+    for change in (ConfigureGroup("q", "a", paused=True), Configure("q", concurrency=1), Configure("q", paused=True)):
+        found.append(limited_by(queue))
+        queue(change)
+
+    assert [*found, limited_by(queue)] == [None, "group_concurrency", "group_paused", "concurrency", "paused"]
+
+
+# Requests
+
+
+@pytest.mark.parametrize("operation", ["deq", "pop"])
+async def test_long_poll_waits_for_a_free_place_and_writes_nothing_meanwhile(served, operation):
+    await served.ok("config", {"queue": "q", "concurrency": 1})
+    await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": 1}, {"payload": 2}]})
+    first = await served.ok("deq", {"queue": "q"})
+    proposed, poll = served.node.proposed, asyncio.create_task(served.ok(operation, {"queue": "q", "wait": 30}))
+    await eventually(lambda: served.wait_lists.waiting)
+    assert ((await served.ok(operation, {"queue": "q"}))["reason"], served.node.proposed) == ("empty", proposed)
+
+    await served.ok("ack", {"msg_id": first["msg_id"]})
+
+    assert (await poll)["msg_id"] == "2"
+
+
+async def test_exceptions_and_holds_are_listed_until_they_are_removed(served):
+    async def listed(**query):
+        page = (await served.get("exceptions", queue="q", **query))[1]
+        return [{name: value for name, value in row.items() if value} for row in page["exceptions"]], page["next"]
+
+    await served.ok("push", {"queue": "q", "payload": 1, "group": "b"})
+    await served.ok(
+        "nack", {"msg_id": (await served.ok("deq", {"queue": "q"}))["msg_id"], "delay": 60, "hold": "group"}
+    )
+    await served.ok("config", {"queue": "q", "group": "a", "concurrency": 5, "burst": 2})
+    await served.ok("config", {"queue": "q", "group": "a", "per_second": 0.5, "burst": 0, "concurrency": None})
+
+    assert await listed(limit=1) == ([{"group": "a", "concurrency": 5, "per_second": 0.5}], "a")
+    assert await listed(after="a") == ([{"group": "b", "held_for_s": pytest.approx(60, abs=1)}], None)
+    await served.ok("config", {"queue": "q", "group": "a", "reset": True})
+    await served.ok("config", {"queue": "q", "group": "b", "paused": False})
+    assert await listed() == ([], None)
+
+
+@pytest.mark.parametrize(
+    ("operation", "body"),
+    [
+        ("config", {"reset": True}),
+        ("config", {"group": "a", "reset": True, "paused": False}),
+        ("config", {"group": "a", "visibility": 5}),
+        ("config", {"group": "a", "group_concurrency": 2}),
+        ("config", {"group": "", "paused": True}),
+        ("config", {"per_second": -1}),
+        ("config", {"group_per_second": 1e-9}),
+        ("config", {"burst": 1.5}),
+        ("config", {"queue": "q.fifo", "group_concurrency": 0}),
+        ("config", {"queue": "q.fifo", "group": "a", "concurrency": 2}),
+        ("nack", {"msg_id": "1", "hold": "queue"}),
+        ("nack", {"msg_id": "1", "delay": 1, "hold": "all"}),
+        ("nack", {"msg_id": "1", "delay": 1, "hold": "group"}),
+    ],
+    ids=str,
+)
+async def test_invalid_combination_gets_400_and_changes_nothing(served, operation, body):
+    await served.ok("push", {"queue": "default", "payload": 1})
+    await served.ok("deq")
+    before = list(served.node.machine.inner.snapshot())[1:]
+
+    assert (await served.post(operation, body))[0] == 400
+    assert list(served.node.machine.inner.snapshot())[1:] == before
+
+
+@pytest.mark.parametrize(
+    ("operation", "body"),
+    [
+        ("config", {"concurrency": 0}),
+        ("config", {"group_burst": 1, "dry_run": True}),
+        ("config", {"group": "a", "paused": True}),
+        ("nack", {"msg_id": "1", "delay": 1, "hold": "queue"}),
+    ],
+    ids=str,
+)
+async def test_new_field_gets_an_error_while_a_member_is_older(not_upgraded, operation, body):
+    not_upgraded.node.log.apply(RaiseVersion(17))
+
+    assert (await not_upgraded.post(operation, body))[1]["reason"] == "not_ready"
+
+
+async def test_settings_can_be_sent_back_while_a_member_is_older(not_upgraded):
+    not_upgraded.node.log.apply(RaiseVersion(17))
+
+    assert (await not_upgraded.ok("config", (await not_upgraded.get("stats"))[1]["settings"]))["ok"]
