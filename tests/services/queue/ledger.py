@@ -169,6 +169,8 @@ class Ledger:
             account.since_ms, account.expires_ms, account.order = now_ms, new.expires_ms, (index, account.id)
         elif old.state == READY:
             self.expect(not self._is_expired(account) and not account.is_cancelled, "delivery", account)
+            if isinstance(self._command, commands.DequeueFromSet):
+                account.features.add("sets")
         was_purged, account.record = self._is_purged(account), new
         stays_purged = was_purged and self._is_purged(account) and new.queue == old.queue and old.state != DEAD
         if (new.queue, new.state) != (old.queue, old.state) and not stays_purged:
@@ -235,6 +237,9 @@ class Ledger:
         """Checks a message that is delivered or moved. `left` has the ready messages that this entry has taken."""
         for other in self._in(account.record.queue, READY, DELAYED, IN_FLIGHT) if account.sent.group else ():
             if other.sent.group != account.sent.group or other is account or self._is_expired(other):
+                continue
+            is_concurrent = self._settings(account).group_concurrency != 1
+            if is_concurrent and (other.record.receipt or other.id in left):
                 continue
             if other.id in left:
                 self.expect(isinstance(self._command, MoveOn) or self._command.several, "group order", other)
@@ -426,5 +431,8 @@ class Ledger:
         count, size = self._sizes[name] = self._size(name)
         self.expect(count <= max(count_before, queue.settings.max_messages), "max_messages", (name, count))
         self.expect(size <= max(size_before, queue.settings.max_bytes), "max_bytes", (name, size))
+        if queue.scopes is not None and queries.limited_by(self.store, queue, now_ms):
+            for each in self._in(name, READY):
+                each.features.add("limits")
         since_ms = min((each.since_ms for each in self._in(name, READY)), default=now_ms)
         self.expect(queries.oldest_ready_s(self.store, name, now_ms) <= (now_ms - since_ms) / 1000, "age", name)

@@ -1,4 +1,4 @@
-"""Judges the deliveries of a `Driver` against the delivery limits, from the commands and their results alone.
+"""Judges deliveries against the delivery limits, from the commands, their results and the states of the messages.
 
 The model keeps every delivery time, and has no timer and no active message. It uses exact fractions.
 """
@@ -16,7 +16,10 @@ PLAIN |= {"group_concurrency": 1, "group_per_second": 0, "group_burst": 0}
 class LimitsModel:
     """A *scope* is `(queue, group)`. The group "" is the queue itself."""
 
-    def __init__(self):
+    def __init__(self, scopes):
+        #: The scopes to judge. The messages of other queues are ignored.
+        self.scopes = scopes
+        self.scopes_by_id = {}
         self.settings = defaultdict(lambda: dict(PLAIN))
         self.exceptions = defaultdict(dict)
         self.held_until_ms = defaultdict(int)
@@ -34,8 +37,40 @@ class LimitsModel:
         rate = Fraction(settings["per_second"]) / 1000
         return settings["concurrency"], rate, settings["burst"] or max(1, 100 * rate), settings["paused"]
 
-    def change(self, command, now_ms, scopes):
-        """Applies a successful command that is not a dequeue. `scopes` are all that the test uses."""
+    def judge(self, command, result, store):
+        """Call this after each command. Returns a violation, or None."""
+        if result.get("ok") is False or "waiting" in result:
+            return None
+        if isinstance(command, commands.Enqueue | commands.EnqueueBatch):
+            ids = result.get("msg_ids") or [result["msg_id"]]
+            new = zip(map(int, ids), commands.messages_of(command), strict=True)
+            self.scopes_by_id |= {id: (each.queue, each.group) for id, each in new if (each.queue, "") in self.scopes}
+        elif isinstance(command, commands.Take):
+            return self._judge_deliveries(command, result.get("messages", [result]), store)
+        elif isinstance(command, commands.Nack) and command.hold:
+            queue, group = self.scopes_by_id[command.msg_id]
+            scope = queue, group if command.hold == "group" else ""
+            self.held_until_ms[scope] = max(self.held_until_ms[scope], store.time_ms + command.delay_ms)
+        elif isinstance(command, commands.Configure | commands.ConfigureGroup | commands.Delete):
+            self._change(command, store.time_ms)
+        return None
+
+    def _judge_deliveries(self, command, deliveries, store):
+        own = [self.scopes_by_id[id] for each in deliveries if (id := int(each["msg_id"])) in self.scopes_by_id]
+        scopes = [scope for queue, group in own for scope in dict.fromkeys([(queue, ""), (queue, group)])]
+        counts = in_progress(store) if scopes else {}
+        for scope in () if isinstance(command, commands.Pop) else scopes:
+            counts[scope] -= 1
+        for scope in scopes:
+            if obstacle := self.obstacle(scope, store.time_ms, counts[scope]):
+                return f"{command} exceeds the {obstacle} of {scope}"
+            self._deliver(scope, store.time_ms)
+            # A batch of a message group with a concurrency of 1 counts as one message.
+            counts[scope] += not (scope[1] and getattr(command, "several", False) and self.limit(scope)[0] == 1)
+        return None
+
+    def _change(self, command, now_ms):
+        scopes = self.scopes
         before = {scope: self.limit(scope)[1:3] for scope in scopes}
         if isinstance(command, commands.Configure | commands.ConfigureGroup):
             scope = command.queue, getattr(command, "group", "")
@@ -54,9 +89,6 @@ class LimitsModel:
             if (rate, burst) != before[scope]:
                 self.times[scope], self.settled_ms[scope] = [], now_ms + (burst / rate if rate else 0)
 
-    def hold(self, scope, until_ms):
-        self.held_until_ms[scope] = max(self.held_until_ms[scope], until_ms)
-
     def obstacle(self, scope, now_ms, in_progress):
         """Returns the limit that forbids another delivery, or None."""
         concurrency, rate, burst, paused = self.limit(scope)
@@ -69,24 +101,25 @@ class LimitsModel:
         earlier = enumerate(reversed(self.times[scope]), 2)
         return "rate" if rate and any(count > burst + rate * (now_ms - ms) for count, ms in earlier) else None
 
-    def deliver(self, scope, now_ms):
+    def _deliver(self, scope, now_ms):
         self.times[scope].append(now_ms)
         if now_ms < self.settled_ms[scope]:
             _, rate, burst, _ = self.limit(scope)
             self.settled_ms[scope] = now_ms + burst / rate
 
+    def obstacles(self, store, now_ms):
+        """Returns the limits that close any scope now."""
+        counts = in_progress(store)
+        found = ((scope[1], self.obstacle(scope, now_ms, counts[scope])) for scope in self.scopes)
+        return sorted({"group " * bool(group) + obstacle for group, obstacle in found if obstacle})
+
     def allowed(self, store, now_ms):
         """Returns the queues that certainly have a ready message which no limit holds back."""
         counts = in_progress(store)
-        return {
-            message.queue
-            for _, message in store.messages.items()
-            if message.state == READY
-            and all(
-                now_ms >= self.settled_ms[scope] and not self.obstacle(scope, now_ms, counts[scope])
-                for scope in {(message.queue, ""), (message.queue, message.group)}
-            )
-        }
+        settled = [scope for scope in self.scopes if now_ms >= self.settled_ms[scope]]
+        is_open = {scope for scope in settled if not self.obstacle(scope, now_ms, counts[scope])}
+        ready = {(each.queue, each.group) for _, each in store.messages.items() if each.state == READY}
+        return sorted({queue for queue, _ in ready & is_open if (queue, "") in is_open})
 
 
 def in_progress(store):

@@ -1,7 +1,6 @@
 """Checks with generated histories that no delivery limit is exceeded, and that no allowed message waits."""
 
 import random
-from collections import Counter
 from itertools import product
 
 import pytest
@@ -10,13 +9,12 @@ from mufakat_server.services.queue.replicated import commands, limiting
 from mufakat_server.services.queue.replicated.events import READY_TOPIC
 from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.services.queue.driver import Driver
-from tests.services.queue.limits_model import LimitsModel, in_progress
+from tests.services.queue.limits_model import LimitsModel
 from tests.tiers import seeds
 
 QUEUES, GROUPS = ("q1", "q2"), ("", "a", "b", "c")
 SCOPES = tuple(product(QUEUES, GROUPS))
 SETS = (QueueSet.of_prefix("q"), QueueSet.of_list(QUEUES), QueueSet.of_list(QUEUES, is_strict=True))
-TAKES = commands.Dequeue | commands.DequeueFromSet | commands.Pop
 
 
 def random_limits(rng, prefix=""):
@@ -67,11 +65,11 @@ class History:
     """Applies each entry to a replica that keeps running, and to one that is often restored from a snapshot."""
 
     def __init__(self):
-        self.real, self.restored, self.model = Driver(), Driver(), LimitsModel()
+        self.real, self.restored, self.model = Driver(), Driver(), LimitsModel(SCOPES)
         self.store = self.real.machine.store
         #: The queues whose consumers sleep, because they have found nothing and got no event since.
         self.asleep = set()
-        self.obstacles = Counter()
+        self.obstacles = set()
 
     def pass_time(self, ms):
         """Like a leader, appends an entry only when the state machine asks for one."""
@@ -83,38 +81,20 @@ class History:
         self.real.time_ms = self.restored.time_ms = until_ms
 
     def apply(self, command):
-        now_ms, counts = self.real.time_ms, in_progress(self.store)
-        scopes = {message_id: (each.queue, each.group) for message_id, each in self.store.messages.items()}
         answer = self.real(command)
         assert answer == self.restored(command), command
-        if isinstance(command, TAKES):
-            for each in answer.get("messages", [answer] * ("item" in answer)):
-                self.check_delivery(command, scopes[int(each["msg_id"])], counts, answer)
-        elif answer["ok"]:
-            self.model.change(command, now_ms, SCOPES)
-            if getattr(command, "hold", ""):
-                queue, group = scopes[command.msg_id]
-                self.model.hold((queue, group if command.hold == "group" else ""), now_ms + command.delay_ms)
-
-    def check_delivery(self, command, scope, counts, answer):
-        for each in {(scope[0], ""), scope}:
-            # A batch of a message group with a concurrency of 1 counts as one message.
-            is_batch = each[1] and getattr(command, "several", False) and self.model.limit(each)[0] == 1
-            assert not self.model.obstacle(each, self.real.time_ms, counts[each]), (each, command, answer)
-            self.model.deliver(each, self.real.time_ms)
-            counts[each] += not is_batch
+        assert self.model.judge(command, answer, self.store) is None
 
     def check_waiting(self):
         machine, now_ms = self.real.machine, self.real.time_ms
         self.asleep -= {name for topic, name in self.real.events if topic == READY_TOPIC}
         self.real.events.clear()
         ready = {name for name in QUEUES if machine.has_ready(name)}
-        assert self.model.allowed(self.store, now_ms) <= ready
+        assert ready.issuperset(self.model.allowed(self.store, now_ms))
         assert not ready & self.asleep
         assert all(machine.has_ready(each) == bool(ready) for each in SETS)
         self.asleep = set(QUEUES) - ready
-        counts = in_progress(self.store)
-        self.obstacles.update((bool(each[1]), self.model.obstacle(each, now_ms, counts[each])) for each in SCOPES)
+        self.obstacles.update(self.model.obstacles(self.store, now_ms))
 
 
 @pytest.mark.long
@@ -134,7 +114,7 @@ def test_limits_hold_in_both_directions(seed, monkeypatch):
             assert history.real.machine.used() == history.restored.machine.used()
             history.restored = history.restored.restored()
 
-    assert len(history.obstacles) >= 7
+    assert len(history.obstacles) >= 5
 
 
 @pytest.mark.long

@@ -10,6 +10,7 @@ from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import commands, sweeps
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
+from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from mufakat_server.services.queue.replicated.state import SQS_LABEL
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, SweepStep
@@ -18,6 +19,7 @@ from tests.services.queue.ledger import Ledger
 
 FEATURES = (
     "groups", "delays", "deduplication", "dead_letters", "moves", "full_queues", "then", "schedules", "sweeps",
+    "sets", "limits",
 )  # fmt: skip
 SQS = "sqs.fifo"
 QUEUES = ("jobs", SQS)
@@ -44,6 +46,8 @@ class Workload:
             "full_queues": {self._limit: 3},
             "schedules": {self._fire: 14},
             "sweeps": {self._start_sweep: 3, self._continue_sweep: 6},
+            "sets": {self._receive_from_set: 10},
+            "limits": {self._limit_deliveries: 5},
         }
         for feature in self._features:
             weights |= extra.get(feature, {})
@@ -69,6 +73,7 @@ class Workload:
                 max_dead=self._rng.choice((2, 50)),
                 dedup_window_ms=2_000,
                 labels=((SQS_LABEL, "1"),) if queue == SQS else (),
+                group_concurrency=self._rng.choice((1, 2)) if "limits" in self._features and queue != SQS else None,
             )
         )
 
@@ -90,6 +95,26 @@ class Workload:
         queue = self._rng.choice(QUEUES)
         kind = commands.Receive if queue == SQS else commands.Dequeue
         self._apply(kind(queue, self._rng.randint(1, 3), several=self._rng.random() < 0.3))
+
+    def _receive_from_set(self) -> None:
+        members = self._rng.choice((QueueSet.of_prefix("j"), QueueSet.of_list(QUEUES)))
+        self._apply(commands.DequeueFromSet(*members, self._rng.randint(1, 3), several=self._rng.random() < 0.3))
+
+    def _limit_deliveries(self) -> None:
+        choice, queue = self._rng.choice, self._rng.choice(QUEUES)
+        rates = {name: choice((0, 0.5, 4)) for name in ("per_second", "group_per_second")}
+        changes = [
+            commands.Configure(queue, concurrency=choice((0, 1, 3)), **rates),
+            commands.ConfigureGroup(queue, choice("abc"), paused=choice((True, False, False))),
+            commands.Nack(choice(self._in_flight() or [0]), delay_ms=700, hold=choice(("group", "queue"))),
+        ]
+        self._apply(choice(changes))
+
+    def _remove_limits(self) -> None:
+        for queue in QUEUES:
+            self._apply(commands.Configure(queue, concurrency=0, per_second=0, group_per_second=0))
+            for group in "abc":
+                self._apply(commands.ConfigureGroup(queue, group, reset=True))
 
     def _in_flight(self) -> list[int]:
         return [id for id, each in self._ledger.present.items() if each.record.state == IN_FLIGHT]
@@ -170,6 +195,8 @@ class Workload:
         for sweep_id in [*ledger.store.sweeps.running]:
             self._apply(ContinueSweep(sweep_id))
         ledger.expect(not ledger.store.sweeps.running, "sweeps end", ledger.store.sweeps.running)
+        if "limits" in self._features:
+            self._remove_limits()
         self._wait(max(DELAYS_MS))
         for _ in range(len(ledger.present) + 1):
             for move in [*ledger.store.moves.running()]:

@@ -36,6 +36,7 @@ from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, WorldFailed, captured_logs, virtual_keepalive
 from tests.simulation.checkers.cache_checker import check_caches
 from tests.simulation.checkers.cache_history import Record as CacheRecord
+from tests.simulation.checkers.limit_checker import LimitChecker
 from tests.simulation.checkers.lock_invariants import LockInvariants
 from tests.simulation.checkers.node_invariants import NodeInvariants
 from tests.simulation.checkers.queue_history import Record as QueueRecord
@@ -50,6 +51,7 @@ from tests.simulation.clients.collection_clients import (
     CollectionRecord,
     check_collections,
 )
+from tests.simulation.clients.limit_clients import LIMIT_CLIENTS, LimitClient
 from tests.simulation.clients.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.clients.lock_scenarios import (
     client_leaves_at_its_grant,
@@ -143,6 +145,7 @@ class Run:
         self.sharing = SharingDriver(self)
         self.turns = NodeInvariants(self)
         self.lines = LockInvariants(self)
+        self.limits = LimitChecker(self)
         self.world.loop.after_round = self.turns.after_round
         self.operator = Operator(self)
         self.nemesis = Nemesis(self, plan)
@@ -284,7 +287,8 @@ class Run:
             client.start()
         if "queue" in plan.groups:
             # Add them to `clients`, so that the run waits for their last requests before it checks the results.
-            for client in (self.payloads.client if self.payloads else self.schedules, self.moves):
+            limited = [LimitClient(self, f"limited{number}") for number in range(LIMIT_CLIENTS)]
+            for client in (*([self.payloads.client] if self.payloads else [self.schedules, *limited]), self.moves):
                 self.clients.append(client)
                 client.start()
 
@@ -411,6 +415,8 @@ class Run:
             loop.run_for(20_000)
             if "lock" in self.plan.groups:
                 self.lines.look()
+            if "queue" in self.plan.groups:
+                self.limits.look()
 
     def _standing(self) -> str:
         shown = []
@@ -502,7 +508,8 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
             run.mixed.applied() if run.mixed else nullcontext(),
             run.payloads.applied() if run.payloads else nullcontext(),
         ):
-            run.run()
+            with run.limits.applied():
+                run.run()
             if not group:
                 run_lost_majority(run)
     except WorldFailed as error:

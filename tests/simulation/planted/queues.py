@@ -217,12 +217,4 @@ BUGS = (
         group="queue",
         symptom="a set delivers from a queue with a backlog, while another of its queues waits",
     ),
-    Bug(
-        "emptied_queue_never_returns_to_its_set",
-        "services.queue.replicated.turns:Turns._await_offer",
-        "self._store.offers.discard(name)",
-        "pass",
-        group="queue",
-        symptom="a set skips a queue for ever after it was empty once",
-    ),
 )

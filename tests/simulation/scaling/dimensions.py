@@ -117,6 +117,19 @@ async def job_of_a_group(clients, size):
     await clients.ask("queue.push", queue="jobs", payload=1, group=clients.new_name())
 
 
+async def add_limited_group(clients, number):
+    """The groups are at their concurrency, at their rate or paused, and each has another message."""
+    limits = ({"concurrency": 1}, {"per_second": 1 / HOUR}, {"paused": True})[number % 3]
+    await clients.ask("queue.config", queue="jobs", group_concurrency=3, group_per_second=1_000)
+    await clients.ask("queue.config", queue="jobs", group=named(number), **limits)
+    await add_message_group(clients, number)
+    await clients.start("queue.deq", queue="jobs", visibility=HOUR, max=10)
+
+
+async def job_of_a_free_group(clients, size):
+    await job(clients, size, group="free")
+
+
 async def add_schedule(clients, number):
     await clients.ask("queue.schedule", name=named(number), queue=named(number), payload=1, every=365 * 24 * HOUR)
 
@@ -242,6 +255,7 @@ DIMENSIONS = (
     Dimension("HTTP long polls", "queue", add_long_poll, job),
     Dimension("SQS long polls", "queue", add_sqs_poll, job, idle_seconds=4),
     Dimension("message groups", "queue", add_message_group, job_of_a_group),
+    Dimension("limited message groups", "queue", add_limited_group, job_of_a_free_group),
     Dimension("schedules", "queue", add_schedule, change_schedule),
     Dimension("held locks", "lock", add_hold, lock_and_release),
     Dimension("lock waiters", "lock", add_waiter, lock_and_release),

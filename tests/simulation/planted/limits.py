@@ -1,0 +1,56 @@
+"""Planted bugs in delivery limits: too many deliveries, and messages that wait although they are allowed."""
+
+from tests.simulation.planted import Bug
+
+_QUEUE = "services.queue.replicated"
+
+BUGS = (
+    Bug(
+        "batch_ignores_the_concurrency",
+        f"{_QUEUE}.limiter:allowance_of",
+        "max(0, limit.concurrency - len(queue.in_flight))",
+        "limit.concurrency",
+        group="queue",
+        symptom="a queue has more messages in flight than its `concurrency`",
+    ),
+    Bug(
+        "group_rate_counts_nothing",
+        f"{_QUEUE}.dequeuing:Dequeuer._count_for_limits",
+        "store.limiter.count_delivery(queue, group, store.time_ms)",
+        "pass",
+        group="queue",
+        symptom="a message group delivers faster than its rate",
+    ),
+    Bug(
+        "closed_group_delivers_its_active_message",
+        f"{_QUEUE}.life_cycle:take",
+        "elif queue.scopes is None or not message.group:",
+        "elif True:",
+        group="queue",
+        symptom="a message group delivers once more after a pause, a hold or a lower limit",
+    ),
+    Bug(
+        "free_place_wakes_nobody",
+        f"{_QUEUE}.store:QueueStore._end_delivery",
+        "queue.settings.concurrency or ",
+        "",
+        group="queue",
+        symptom="consumers sleep on although the queue is below its `concurrency` again",
+    ),
+    Bug(
+        "rate_has_no_timer",
+        f"{_QUEUE}.limiting:next_due_ms",
+        "None if first is None else first.due_ms",
+        "None",
+        group="queue",
+        symptom="a message that a rate has held back waits for an unrelated log entry",
+    ),
+    Bug(
+        "higher_group_limit_opens_no_group",
+        f"{_QUEUE}.limiting:on_new_settings",
+        "if settings.group_limits != before.group_limits:",
+        "if settings.group_limits != before.group_limits and queue.scopes is None:",
+        group="queue",
+        symptom="a message group keeps to its old limit until its next event",
+    ),
+)
