@@ -54,10 +54,15 @@ FURTHER_WRITE = "each further write at once"
 FURTHER_CACHE_WRITE = "the same of the cache"
 BULLMQ_JOB = "BullMQ job"
 
-#: Path and body of each HTTP request type. `%d` is replaced by a unique number.
+_OF_GROUPS = [{"payload": 1, "group": f"%d-{number}"} for number in range(BATCH)]
+#: Path and body of each HTTP request type. `%d` is replaced by the number of the sample, from 1.
 REQUESTS = {
     "lock acquire": ("/lock/acquire", '{"key":"lock-%d","client_id":"bench"}'),
     "message put in": ("/queue/enq", '{"queue":"bench","key":"k","value":%d}'),
+    "message delivered": ("/queue/deq", '{"queue":"bench"}'),
+    "message acknowledged": ("/queue/ack", '{"msg_id":"%d"}'),
+    "batch of groups put in": ("/queue/enq_batch", json.dumps({"queue": "groups", "messages": _OF_GROUPS})),
+    "batch of groups delivered": ("/queue/deq", f'{{"queue":"groups","max":{BATCH}}}'),
     "cache write": ("/cache/put", '{"key":"put","val":%d}'),
     "cache hit": ("/cache/get", '{"key":"put"}'),
     "cache miss": ("/cache/get", '{"key":"none-%d"}'),
@@ -80,6 +85,10 @@ CEILINGS = {
     FURTHER_CACHE_WRITE: 69,
     "lock acquire": 538,
     "message put in": 555,
+    "message delivered": 632,
+    "message acknowledged": 555,
+    "batch of groups put in": 2058,
+    "batch of groups delivered": 2425,
     "cache write": 625,
     "cache hit": 38,
     "cache miss": 428,
@@ -169,9 +178,9 @@ def count_requests() -> dict[str, float]:
             world.sleep(SETTLED_SECONDS)
             leader = world.leader(group)
             assert leader is not None
-            client = Client(world, leader.host.address)
             for kind, (path, body) in REQUESTS.items():
                 if path.startswith(f"/{group}/"):
+                    client = Client(world, leader.host.address)
                     found[kind] = count(world, client.process, partial(client.ask, path, body))
     return found
 
@@ -182,7 +191,7 @@ class Client:
     def __init__(self, world: World, host: str) -> None:
         self.process = world.new_client()
         self._host = host
-        self._numbers = itertools.count()
+        self._numbers = itertools.count(1)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def ask(self, path: str, body: str) -> None:

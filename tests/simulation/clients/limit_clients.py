@@ -39,7 +39,8 @@ class LimitClient(Client):
         if self.is_configured and random.random() < 0.5:
             change = {"reset": True} if random.random() < 0.3 else {**own, "paused": random.random() < 0.2}
             return {"group": random.choice(GROUPS[1:]), **change}
-        return own | {f"group_{name}": value for name, value in of_groups.items()}
+        settings = own | {f"group_{name}": value for name, value in of_groups.items()}
+        return dict(random.sample([*settings.items()], 2)) if self.is_configured else settings
 
     async def _work(self, source: dict[str, str]) -> None:
         """Receives some messages. Acknowledges most, and leaves some to their visibility timeout."""
