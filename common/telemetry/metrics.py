@@ -154,6 +154,12 @@ class Metrics:
     mufakat_queue_dead_lettered_total = CounterFamily("Messages that became dead letters", "queue")
     mufakat_queue_oldest_seconds = GaugeFamily("Waiting time of the oldest ready message, without delays", "queue")
     mufakat_queue_oldest_running_seconds = GaugeFamily("Age of the oldest delivery that is still in flight", "queue")
+    mufakat_queue_limited_seconds = GaugeFamily(
+        "Waiting time of the oldest ready message, while this limit holds it back", "queue", "limit"
+    )
+    mufakat_queue_deliverable = GaugeFamily(
+        "Ready messages that the limits allow, while one holds others back", "queue"
+    )
     mufakat_schedule_skipped_total = CounterFamily("Scheduled runs skipped because one was unfinished", "queue")
     mufakat_queue_fullness_ratio = GaugeFamily("Used share of a limit, and its largest queue", "limit", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
@@ -169,6 +175,9 @@ class Metrics:
         "New dead letters; returns to 0 after 15 minutes without one", "queue"
     )
     mufakat_worst_queue_oldest_seconds = GaugeFamily("Waiting time of the oldest ready message", "queue")
+    mufakat_worst_queue_limited_seconds = GaugeFamily(
+        "Waiting time of the oldest ready message, while this limit holds it back", "queue", "limit"
+    )
     mufakat_worst_queue_running_seconds = GaugeFamily("Age of the oldest delivery that is still in flight", "queue")
     mufakat_worst_queue_unread_seconds = GaugeFamily(
         "Time for which messages have waited without a delivery", "queue"

@@ -157,6 +157,34 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{queue="unread"}', value: 1}]
 
+  - name: limits hold back old messages, and two queues also lack consumers
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mufakat", instance="a"}', values: 1x20}
+      - {series: 'mufakat_queue_oldest_seconds{queue="held"}', values: 0+60x20}
+      - {series: 'mufakat_queue_limited_seconds{queue="held", limit="hold"}', values: 0+60x20}
+      - {series: 'mufakat_queue_deliverable{queue="held"}', values: 0x20}
+      # Only one message group is paused, and nobody reads the others.
+      - {series: 'mufakat_queue_oldest_seconds{queue="unread"}', values: 0+60x20}
+      - {series: 'mufakat_queue_limited_seconds{queue="unread", limit="group_paused"}', values: 0+60x20}
+      - {series: 'mufakat_queue_deliverable{queue="unread"}', values: 5x20}
+      - {series: 'mufakat_queue_oldest_seconds{queue="paused"}', values: 0+60x20}
+      - {series: 'mufakat_queue_limited_seconds{queue="paused", limit="paused"}', values: 0+60x20}
+      - {series: 'mufakat_queue_deliverable{queue="paused"}', values: 0x20}
+      # One scrape finds the limit open.
+      - {series: 'mufakat_worst_queue_limited_seconds{queue="slow", limit="per_second"}', values: 700x17 stale 700 700}
+      - {series: 'mufakat_worst_queue_limited_seconds{queue="once", limit="per_second"}', values: _x16 700 stale}
+      - {series: 'mufakat_queue_limited_seconds{queue="young", limit="concurrency"}', values: 500x20}
+    promql_expr_test:
+      - expr: count by (alertname, queue, limit) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="MufakatQueueLimited", queue="held", limit="hold"}', value: 1}
+          - {labels: '{alertname="MufakatQueueLimited", queue="unread", limit="group_paused"}', value: 1}
+          - {labels: '{alertname="MufakatQueueLimited", queue="slow", limit="per_second"}', value: 1}
+          - {labels: '{alertname="MufakatQueueWithoutConsumers", queue="unread"}', value: 1}
+          - {labels: '{alertname="MufakatQueueWithoutConsumers", queue="paused"}', value: 1}
+
   - name: the nodes do not name their worst queues, so the alerts name `other`
     interval: 1m
     input_series:

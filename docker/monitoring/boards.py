@@ -364,7 +364,7 @@ LOCKS_AND_QUEUES = Board(
         (
             Panel(
                 "Messages ready",
-                "The ten longest queues. A queue that only grows has too few consumers.",
+                "The ten longest queues. A queue that only grows has too few consumers, or a limit holds it back.",
                 worst_queues("queue_depth", "depth"),
             ),
             Panel(
@@ -408,6 +408,15 @@ LOCKS_AND_QUEUES = Board(
                 "Longest running job",
                 "Age of the oldest delivery. A line that only rises is a job that hangs.",
                 worst_queues("mufakat_queue_oldest_running_seconds", "running_seconds"),
+                "s",
+            ),
+            Panel(
+                "Held back by a limit",
+                "The waiting time of the oldest message, and the limit that it waits for.",
+                {
+                    "{{queue}}: {{limit}}": "topk(10, max by (queue, limit) (mufakat_queue_limited_seconds{@}"
+                    " or mufakat_worst_queue_limited_seconds{@}))"
+                },
                 "s",
             ),
             Panel(

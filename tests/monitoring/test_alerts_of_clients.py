@@ -231,6 +231,32 @@ def crowd(monkeypatch):
     return [f"customer{number}" for number in range(WORST_QUEUES_MAX + 5)]
 
 
+def test_limits_are_named_instead_of_polling_consumers_but_a_stuck_group_is_no_limit(crowd):
+    """The first two queues have labels."""
+
+    async def poll():
+        for queue in ("held", "slow"):
+            await post(world, "n2", "/queue/pop", queue=queue)
+
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        call(world, "/queue/config", queue="held", visibility=60)
+        for queue, hold in (("held", {"hold": "queue"}), ("ordinary", {})):
+            call(world, "/queue/enq_batch", queue=queue, messages=[{"value": 1, "group": "a"}] * 2)
+            call(world, "/queue/nack", msg_id=call(world, "/queue/deq", queue=queue)["msg_id"], delay=7_200, **hold)
+        call(world, "/queue/config", queue="slow", per_second=1 / 7_200)
+        call(world, "/queue/enq_batch", queue="slow", messages=[{"value": 1}] * 2)
+        stuck = alert("QueueWithoutConsumers", queue="ordinary")
+        slow = alert("QueueLimited", queue="slow", limit="per_second")
+        with repeating(world, poll, 60):
+            alerts.after(14)
+            alerts.after(3, stuck, slow, alert("QueueLimited", queue="held", limit="hold"))
+
+            call(world, "/queue/config", queue="held", paused=False)
+            call(world, "/queue/purge", queue="held")
+            alerts.after(3, stuck, slow)
+
+
 def test_forgotten_queue_is_named_although_older_and_deeper_queues_are_read(crowd):
     """The labelled queues deliver last, so they have no delivery counter of their own."""
 

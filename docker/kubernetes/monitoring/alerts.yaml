@@ -358,11 +358,16 @@ spec:
         # A busy consumer waits for no message, but has one in flight. The counter of a queue appears with its first
         # delivery, which `increase` therefore misses. Only `mufakat_queue_taken_total` exists for every labelled queue,
         # but releases up to 0.3.0 lack it. A node that is five minutes behind misses deliveries, so it is ignored.
+        # A consumer that polls is invisible while a limit allows no delivery. `MufakatQueueLimited` reports that case.
         - alert: MufakatQueueWithoutConsumers
           expr: |
             max by (cluster, queue) (mufakat_queue_oldest_seconds{queue!="other"}) > 600
               unless sum by (cluster, queue) (mufakat_queue_consumers) > 0
               unless max by (cluster, queue) (queue_in_flight) > 0
+              unless on (cluster, queue) (
+                mufakat_queue_limited_seconds{limit!="paused"}
+                  and on (cluster, instance, queue) mufakat_queue_deliverable == 0
+              )
               unless max by (cluster, queue) (changes(mufakat_queue_taken_total[10m])) > 0
               unless sum by (cluster, queue) (increase(mufakat_queue_delivered_total[10m])) > 0
               unless sum by (cluster, queue) (
@@ -381,6 +386,22 @@ spec:
             description: The oldest message has waited at least {{ $value | humanizeDuration }}.
             runbook: docs/operate/alerts.md#mufakatqueuewithoutconsumers
             runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueWithoutConsumers"
+
+        # A limit opens for a moment before each delivery, and the range covers a scrape at such a moment. An operator
+        # pauses a queue in order to keep its messages waiting.
+        - alert: MufakatQueueLimited
+          expr: |
+            max by (cluster, queue, limit) (
+              max_over_time(mufakat_queue_limited_seconds{limit!="paused"}[2m])
+                or max_over_time(mufakat_worst_queue_limited_seconds{limit!="paused"}[2m])
+            ) > 600
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The limit {{ $labels.limit }} holds back the queue {{ $labels.queue }}
+            description: The oldest message has waited {{ $value | humanizeDuration }}. More consumers do not help it.
+            runbook: docs/operate/alerts.md#mufakatqueuelimited
+            runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueLimited"
 
         - alert: MufakatJobRunsLong
           expr: |

@@ -24,7 +24,7 @@ from ..replicated.machine import QueueMachine
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .waiting import WaitLists
-from .worst_queues import WorstQueues
+from .worst_queues import WorstQueues, limit_of
 
 #: Number of queues that get their own label if a scrape names no queue.
 QUEUE_LABELS_MAX = 100
@@ -145,7 +145,11 @@ def measure(
             others[index] -= number
             yield families[index], (name,), number
         yield metrics.mufakat_queue_consumers, (name,), wait_lists.waiting_for(name)
-        yield metrics.mufakat_queue_oldest_seconds, (name,), queries.oldest_ready_s(store, name, now_ms)
+        oldest_s = queries.oldest_ready_s(store, name, now_ms)
+        yield metrics.mufakat_queue_oldest_seconds, (name,), oldest_s
+        if name in store.queues and (limit := limit_of(store, store.queues[name], now_ms)):
+            yield metrics.mufakat_queue_limited_seconds, (name, limit), oldest_s
+            yield metrics.mufakat_queue_deliverable, (name,), queries.deliverable(store, name)
     for family, number in zip(families, others, strict=True):
         yield family, (OTHER_QUEUES,), number
     yield metrics.mufakat_queue_consumers, (OTHER_QUEUES,), wait_lists.waiting_for_others(named)

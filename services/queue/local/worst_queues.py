@@ -11,17 +11,18 @@ the replicated counters of two scrapes. It reports only what it has seen, so a r
 
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import nlargest
-from typing import NamedTuple
+from typing import NamedTuple, get_args
 
 from mufakat_server.common.telemetry.metric_families import GaugeFamily
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
 from mufakat_server.common.yielding import in_slices
 
 from ..replicated import queries
+from ..replicated.query_results import LimitName
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 
-#: Maximum number of queues in each metric.
+#: Maximum number of queues in each metric, and for each limit in the metric of limited queues.
 WORST_QUEUES_MAX = 10
 #: A queue replaces a listed one only with this many messages, or this age. Healthy queues thus create no new series.
 NOTABLE_MESSAGES = 10
@@ -109,6 +110,11 @@ class WorstQueues:
             Ranking(metrics.mufakat_worst_queue_unread_seconds, NOTABLE_SECONDS),
             Ranking(metrics.mufakat_worst_queue_blocked_seconds, NOTABLE_SECONDS),
         )
+        #: Each limit has its own ranking, so that many paused queues cannot hide one that waits for its rate.
+        self._limited = {
+            limit: Ranking(metrics.mufakat_worst_queue_limited_seconds, NOTABLE_SECONDS)
+            for limit in get_args(LimitName)
+        }
         self._seen: Seen | None = None
         #: The age of the oldest ready message at the last scan.
         self.oldest_s = 0.0
@@ -119,13 +125,19 @@ class WorstQueues:
         if before is not None and now_ms - before.now_ms > DEAD_LETTER_NEW_MS:
             # After such a gap, an increase may be old.
             before = None
-        found: dict[Ranking, dict[str, float]] = {ranking: {} for ranking in self._rankings}
+        found: dict[Ranking, dict[str, float]] = {each: {} for each in (*self._rankings, *self._limited.values())}
         async for begin in in_slices(range(0, len(queues), SLICE_SIZE)):
             part = queues[begin : begin + SLICE_SIZE]
             names = [queue.name for queue in part]
             columns = zip(*(_measure(store, queue, before, seen) for queue in part), strict=True)
-            for ranking, column in zip(self._rankings, columns, strict=True):
-                found[ranking] = ranking.candidates(found[ranking] | dict(zip(names, column, strict=True)))
+            measured = {
+                ranking: dict(zip(names, column, strict=True))
+                for ranking, column in zip(self._rankings, columns, strict=True)
+            }
+            for limit, ages in _ages_by_limit(store, part, measured[self._oldest], now_ms).items():
+                measured[self._limited[limit]] = ages
+            for ranking, values in measured.items():
+                found[ranking] = ranking.candidates(found[ranking] | values)
         for ranking, values in found.items():
             ranking.update(values, WORST_QUEUES_MAX if before is None else 1)
         self._seen = seen
@@ -135,6 +147,39 @@ class WorstQueues:
         for ranking in self._rankings:
             for name, value in ranking.listed.items():
                 yield ranking.family, (name,), value
+        for limit, ranking in self._limited.items():
+            for name, value in ranking.listed.items():
+                yield ranking.family, (name, limit), value
+
+
+def limit_of(store: QueueStore, queue: Queue, now_ms: int) -> LimitName | None:
+    """Like `limited_by`, but the order within a message group counts only in a queue that has limits.
+
+    A stuck group of an ordinary queue is a fault of its consumers, which the alerts must not excuse.
+    """
+    if queue.scopes is None and not queue.settings.paused and len(queue.in_flight) < store.in_flight_max:
+        return None
+    limit = queries.limited_by(store, queue, now_ms)
+    return None if limit == "group_concurrency" and not _has_limits(queue) else limit
+
+
+def _has_limits(queue: Queue) -> bool:
+    settings = queue.settings
+    is_set = (
+        settings.concurrency or settings.per_second or settings.group_per_second or settings.group_concurrency != 1
+    )
+    return bool(is_set or (queue.scopes is not None and queue.scopes.exceptions))
+
+
+def _ages_by_limit(
+    store: QueueStore, queues: Sequence[Queue], oldest_s: Mapping[str, float], now_ms: int
+) -> dict[LimitName, dict[str, float]]:
+    """A short wait for a limit is normal. It is omitted, so that it creates no series and costs no time."""
+    ages: dict[LimitName, dict[str, float]] = {}
+    for queue in queues:
+        if oldest_s[queue.name] >= NOTABLE_SECONDS and (limit := limit_of(store, queue, now_ms)):
+            ages.setdefault(limit, {})[queue.name] = oldest_s[queue.name]
+    return ages
 
 
 def _measure(store: QueueStore, queue: Queue, before: Seen | None, seen: Seen) -> tuple[float, ...]:

@@ -37,11 +37,22 @@ def measured(queue: Driver, *named: str, **options: bool) -> dict[str, dict[str,
     """Returns the metric values by metric name and queue name."""
     found: dict[str, dict[str, float]] = {}
     wait_lists = WaitLists(LoneNode())
-    for family, (name,), value in measure(
-        Metrics(), queue.machine.store, wait_lists, named, queue.time_ms, **options
-    ):
-        found.setdefault(family.name, {})[name] = value
+    for family, labels, value in measure(Metrics(), queue.machine.store, wait_lists, named, queue.time_ms, **options):
+        found.setdefault(family.name, {})["/".join(labels)] = value
     return found
+
+
+def test_only_a_queue_that_is_held_back_reports_a_limit(queue):
+    for name in ("limited", "free") * 2:
+        queue(Enqueue(name, b"1"))
+    queue(Configure("limited", concurrency=1))
+    queue(Dequeue("limited"))
+    queue.advance(5_000)
+
+    found = measured(queue)
+
+    assert found["mufakat_queue_limited_seconds"] == {"limited/concurrency": 5}
+    assert found["mufakat_queue_deliverable"] == {"limited": 0}
 
 
 def test_only_queues_named_in_the_scrape_get_labels(crowded):

@@ -31,7 +31,8 @@ class Scraper:
         store = self._queue.machine.store
         await self.worst.scan(store, list(store.queues.values()), self._queue.time_ms)
         samples = self.worst.samples()
-        return {name: value for family, (name,), value in samples if family.name == f"mufakat_worst_queue_{metric}"}
+        wanted = f"mufakat_worst_queue_{metric}"
+        return {"/".join(labels): value for family, labels, value in samples if family.name == wanted}
 
 
 @pytest.fixture
@@ -118,6 +119,38 @@ async def test_unread_queue_is_found_behind_older_and_deeper_queues_that_are_rea
 
     assert unread == {"forgotten": 660}
     assert scrape.worst.oldest_s == 59 * 60
+
+
+async def test_limited_queue_is_found_behind_older_paused_queues_and_is_not_unread(queue, scrape):
+    for name in CROWD:
+        send(queue, name)
+        queue(Configure(name, paused=True))
+    queue.advance(MINUTE)
+    queue(Configure("slow", per_second=1 / 3600))
+    send(queue, "slow", 2)
+    queue(Pop("slow"))
+    assert "slow/per_second" not in await scrape("limited_seconds")
+    queue.advance(MINUTE)
+
+    limited = await scrape("limited_seconds")
+
+    assert (limited["slow/per_second"], len(limited)) == (60, WORST_QUEUES_MAX + 1)
+    assert await scrape("unread_seconds") == {}
+
+    queue(Configure("slow", per_second=0))
+    assert "slow/per_second" not in await scrape("limited_seconds")
+
+
+async def test_order_of_a_message_group_is_a_limit_only_in_a_queue_with_limits(queue, scrape):
+    for name, concurrency in (("ordinary", 1), ("limited", 2)):
+        queue(Configure(name, group_concurrency=5))
+        queue(Configure(name, group_concurrency=concurrency))
+        for _ in range(3):
+            queue(Enqueue(name, b"1", group="a"))
+            queue(Dequeue(name, visibility_ms=10 * MINUTE))
+    queue.advance(MINUTE)
+
+    assert await scrape("limited_seconds") == {"limited/group_concurrency": 60}
 
 
 async def test_new_node_reports_only_the_unread_time_that_it_knows(queue, scrape):
