@@ -91,6 +91,24 @@ def test_message_that_waits_for_its_message_group_is_shown_and_can_be_cancelled(
     assert ask(queue, f"/queue/stats?queue={name}")[1]["purged_total"] == 1
 
 
+@SCREENS
+def test_limit_and_exceptions_are_shown(page, site, width):
+    queue, name = site.port("queue1"), f"limited-{width}"
+    ask(queue, "/queue/config", {"queue": name, "group_per_second": 100 / 60})
+    ask(queue, "/queue/config", {"queue": name, "group": "<i>acme", "per_second": 2 / 3600, "paused": True})
+    ask(queue, "/queue/push", {"queue": name, "payload": 1, "group": "<i>acme"})
+
+    page.goto(f"/#/queues?queue={name}&state=settings")
+
+    expect(page.get_by_text(", limited by a pause of a message group")).to_be_visible()
+    expect(page.get_by_text("now 100/min")).to_be_visible()
+    expect(page.get_by_role("group", name="Exceptions")).to_contain_text(re.compile("<i>acme paused.*2/h"))
+    assert accessibility_violations(page) == {}
+
+    page.goto("/#/queues")
+    expect(page.get_by_role("rowheader", name=name)).to_contain_text("limited by a pause of a message group")
+
+
 def test_running_job_and_the_runs_that_it_blocks_are_shown(page, site):
     queue, age = site.port("queue1"), re.compile(r"^[\d.]+ s$")
     ask(queue, "/queue/schedule", {"name": "hung", "queue": "hung", "payload": 1, "every": 1, "dedup_id": "one"})

@@ -52,7 +52,7 @@ export function Actions({ site, queue, is, tell, pin }) {
           onInput=${(event) => setPayload(event.target.value)}></textarea></label>
         <p>Consumers of ${name} get it as usual.</p>
       <//>
-      ${!is.exists ? null : is.settings.paused ? html`<button onClick=${() => pause(false).then(() => setProblem(null), setProblem)}>Resume queue</button>`
+      ${!is.exists ? null : is.settings.paused || is.held_for_s ? html`<button onClick=${() => pause(false).then(() => setProblem(null), setProblem)}>Resume queue</button>`
         : html`<${AskFirst} name="Pause queue" onYes=${() => pause(true)}>
           <p>${name} delivers nothing until it is resumed. Consumers can finish their current messages. New
             messages are accepted.</p><//>`}` : null}

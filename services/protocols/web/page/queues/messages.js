@@ -13,6 +13,7 @@ import { change, read, to, withoutEmpty } from "../shared/route.js";
 import { Actions, Purge } from "./actions.js";
 import { Consumers } from "./consumers.js";
 import { Returning } from "./dead_letter_moves.js";
+import { Exceptions, limitOf } from "./limits.js";
 import { Settings } from "./settings.js";
 import { Sweeps, sweep } from "./sweeps.js";
 
@@ -78,7 +79,8 @@ export function Messages({ site, asked }) {
     <${Sweeps} site=${site} queue=${queue} />
     ${state === "history" ? html`<${Past} site=${site} group="queue" item=${{ queue }} />`
       : state === "consumers" ? html`<${Consumers} site=${site} asked=${asked} />`
-      : state === "settings" ? is && html`<${Settings} site=${site} queue=${queue} are=${is.settings} tell=${tell} />`
+      : state === "settings" ? is && html`<${Settings} site=${site} queue=${queue} are=${is.settings} tell=${tell} />
+        ${"concurrency" in is.settings ? html`<${Exceptions} site=${site} asked=${asked} />` : null}`
       : html`
       <div class="title">
         <${Search} label="Message id or text" value=${text}
@@ -96,7 +98,8 @@ export function Messages({ site, asked }) {
       </div>
       ${shown === "ready" && messages.some(({ source }) => source) ? html`
         <${Returning} site=${site} queue=${queue} ready=${is?.ready} tell=${tell} />` : null}
-      ${shown === "ready" && is?.held_up ? html`<p class="quiet">Blocked by a message of the same group: ${count(is.held_up)}.</p>` : null}
+      ${shown === "ready" && is?.held_up ? html`<p class="quiet">${
+        limitOf(is) ? "Waiting for their message group" : "Blocked by a message of the same group"}: ${count(is.held_up)}.</p>` : null}
       ${peeked.answer && !messages.length ? html`<p class="quiet">${peeked.answer.next ? "No matches yet. Try the next page."
         : text ? "No message matches." : "No message is in this state."}</p>` : null}
       ${messages.length ? html`<${Table} messages=${messages} state=${shown} at=${peeked.at} chosen=${chosen}
@@ -120,6 +123,7 @@ function Says({ is }) {
   if (!is.exists) return html`<strong>This queue does not exist.</strong> The first message creates it.`;
   const letters = is.settings.dead_letter_queue;
   return html`${bytes(is.bytes)}<${Full} is=${is} />${is.settings.paused ? ", paused: nothing is delivered" : ""}${
+    limitOf(is) ? `, limited by ${limitOf(is)}` : ""}${is.held_for_s ? `, held for another ${duration(is.held_for_s)}` : ""}${
     letters ? html`, dead letters go to <a href=${toQueue(letters)}><${Name} of=${letters} /></a>` : null}`;
 }
 

@@ -4,8 +4,10 @@ import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
 import { AskFirst, useAnswer } from "../shared/components.js";
 import { bytes, count, duration } from "../shared/format.js";
 import { Name } from "../shared/names.js";
+import { most, mostPerTime } from "./limits.js";
 
 const seconds = (value) => (value ? duration(value) : "none");
+const burst = (value) => (value ? count(value) : "automatic");
 
 /** Maps each field of `/queue/config` to [label, format function, explanation]. */
 const SETTINGS = {
@@ -21,6 +23,16 @@ const SETTINGS = {
   max_dead: ["Dead letters", count, "Above this, the oldest are dropped. 0: keep none."],
   max_dead_bytes: ["Bytes of dead letters", bytes, "Above this, the oldest are dropped. 0: keep none."],
   dead_ttl: ["Dead letter lifetime, seconds", seconds, "Counted from its failure. 0: forever."],
+};
+
+/** A queue has these settings only when all nodes support them. */
+const LIMITS = {
+  concurrency: ["Concurrency", most, "Most messages in flight. 0: no limit."],
+  per_second: ["Rate, per second", mostPerTime, "Most deliveries in a second. Fractions are allowed. 0: no limit."],
+  burst: ["Burst", burst, "Most deliveries at once under a rate. 0: those of 0.1 s, and at least 1."],
+  group_concurrency: ["Group concurrency", most, "Most messages of a message group in flight or waiting for a retry. Only 1 keeps their order. 0: no limit."],
+  group_per_second: ["Group rate, per second", mostPerTime, "The rate of each message group. 0: no limit."],
+  group_burst: ["Group burst", burst, "The burst of each message group."],
 };
 
 /** The settings that can remove existing messages. */
@@ -43,6 +55,7 @@ function Preview({ site, body }) {
 /** `are` has the settings from `/queue/stats`. `tell` is called with a message about the completed action. */
 export function Settings({ site, queue, are, tell }) {
   const [typed, setTyped] = useState({});
+  const fields = "concurrency" in are ? { ...SETTINGS, ...LIMITS } : SETTINGS;
   const now = (name) => are[name] ?? 0;
   const changed = Object.keys(typed).filter((name) => typed[name] !== "" && Number(typed[name]) !== now(name));
   const body = { queue, ...Object.fromEntries(changed.map((name) => [name, Number(typed[name])])) };
@@ -55,7 +68,7 @@ export function Settings({ site, queue, are, tell }) {
   return html`
     <fieldset class="fields" disabled=${!site.may("client")}>
       <legend class="unseen">Settings</legend>
-      ${Object.entries(SETTINGS).map(([name, [label, say, meaning]]) => html`<label key=${name}>
+      ${Object.entries(fields).map(([name, [label, say, meaning]]) => html`<label key=${name}>
         <span>${label} <span class="quiet">now ${say(now(name))}</span></span>
         <input type="number" min="0" step="any" value=${typed[name] ?? now(name)}
           onInput=${(event) => setTyped({ ...typed, [name]: event.target.value })} />
@@ -64,7 +77,7 @@ export function Settings({ site, queue, are, tell }) {
     ${site.may("client") ? html`<${AskFirst} name="Change settings" yes="Change" disabled=${!changed.length} onYes=${save}>
       <p>New settings for <strong><${Name} of=${queue} /></strong>:</p>
       <ul>${changed.map((name) => {
-        const [label, say, meaning] = SETTINGS[name];
+        const [label, say, meaning] = fields[name];
         return html`<li key=${name}>${label}: ${say(now(name))} → <strong>${say(Number(typed[name]))}</strong>. ${meaning}</li>`;
       })}</ul>
       ${mayRemove ? html`<${Preview} site=${site} body=${body} />` : null}<//>` : null}`;

@@ -6,6 +6,7 @@ import { Filter, SortBy, filterOf } from "../shared/filter_and_sort.js";
 import { count, duration, plural, rate } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { change, to, withoutEmpty } from "../shared/route.js";
+import { limitOf } from "./limits.js";
 import { Full, Messages, toQueue } from "./messages.js";
 import { Schedules } from "./schedules.js";
 
@@ -57,7 +58,8 @@ function List({ site, asked }) {
       </tr></thead>
       <tbody>${answer.queues.map((each) => html`<tr key=${each.queue} class=${each.queue === asked.queue ? "chosen" : null}>
         <th scope="row"><a href=${toQueue(each.queue, OPENED[asked.sort])}><${Name} of=${each.queue} /></a>
-          ${each.settings.paused ? html` <${Tag} kind="paused">paused<//>` : null}<${Full} is=${each} /></th>
+          ${each.settings.paused ? html` <${Tag} kind="paused">paused<//>` : null}<${Full} is=${each} />
+          ${limitOf(each) ? html`<div class="quiet">limited by ${limitOf(each)}</div>` : null}</th>
         <td class="number" data-name="Dead letters"><${DeadLetters} of=${each} /></td>
         <td class="number" data-name="Ready">${count(each.ready)}</td>
         <td class="number" data-name="Oldest">${duration(each.oldest_age_s)}</td>
