@@ -16,7 +16,6 @@ from typing import IO, Any
 
 import click
 
-from .advice import suggest
 from .output import visible
 
 TOKEN_WANTED = "The cluster requires a valid token. Use --token or MUFAKAT_TOKEN."
@@ -62,9 +61,3 @@ class NotFound(CommandFailed):
 
 class UnknownOutcome(CommandFailed):
     exit_code = 6
-
-
-def paused(queue: str, response: Mapping[str, Any] | None = None) -> Conflict:
-    """Returns the error for a queue that has messages but is paused."""
-    resume = suggest("queue", "resume")
-    return Conflict(f"`{queue}` is paused and has ready messages. Resume it with {resume}.", response)

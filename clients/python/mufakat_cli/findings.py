@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from .advice import is_kubernetes, kubectl
 from .cluster_view import ClusterView, NodeView, Replica
 from .output import in_bytes, seconds
+from .queue.limits import details_command, in_words, limit_of
 from .reports import NodeReport, describe_partition, describe_too_old, heal_advice
 from .site import RUNS_UNQUERIED, NodeResponses, view_of
 from .version import differing
@@ -48,6 +49,8 @@ DEAD_LETTERS_MANY = 100
 LONG_JOB_SECONDS = 3_600.0
 #: A schedule that skips runs is reported if a message of its queue is this old, as by `MufakatScheduleBlocked`.
 BLOCKED_SCHEDULE_SECONDS = 900.0
+#: A message of this age is reported if a delivery limit holds it back, as by `MufakatQueueLimited`.
+LIMITED_SECONDS = 600.0
 
 #: Pairs of (text, advice). If a node's reason for not being ready contains the text, the advice is shown. The advice
 #: is empty if such a reason already says what to do.
@@ -145,6 +148,7 @@ def findings_of(
         *_elections(elections, view, {member.group for member in members if member.node in cut}),
         *_clocks(_without(elections, view.sick_with("wrong_clock"))),
         *_long_jobs(queues),
+        *_limited_queues(queues),
         *_blocked_schedules(schedules, queues),
         *_dead_letters(queues),
     ]
@@ -546,6 +550,20 @@ def _long_jobs(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
             yield Finding(what, _hung_job_advice(name), (name,))
 
 
+def _limited_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
+    for queue in queues:
+        # An operator pauses a queue in order to keep its messages waiting.
+        if (limit := limit_of(queue)) and limit != "paused" and (queue["oldest_age_s"] or 0) >= LIMITED_SECONDS:
+            name = queue["queue"]
+            what = f"A message of the queue `{name}` has waited for {seconds(queue['oldest_age_s'])}."
+            yield Finding(what, _limit_advice(name, limit), (name,))
+
+
+def _limit_advice(queue: str, limit: str) -> str:
+    details = f"`mufakat queue {details_command(limit)} {quote(queue)}`"
+    return f"Deliveries are held back by {in_words(limit)}, so more workers do not help. See {details}."
+
+
 def _blocked_schedules(
     schedules: Iterable[Mapping[str, Any]], queues: Iterable[Mapping[str, Any]]
 ) -> Iterator[Finding]:
@@ -558,7 +576,9 @@ def _blocked_schedules(
         if (by_name[name].get("oldest_running_s") or 0) >= BLOCKED_SCHEDULE_SECONDS:
             yield Finding(what, _hung_job_advice(name), (schedule["name"], name))
         elif (by_name[name]["oldest_age_s"] or 0) >= BLOCKED_SCHEDULE_SECONDS:
-            yield Finding(what, f"Start more workers for the queue `{name}`.", (schedule["name"], name))
+            limit = limit_of(by_name[name])
+            advice = _limit_advice(name, limit) if limit else f"Start more workers for the queue `{name}`."
+            yield Finding(what, advice, (schedule["name"], name))
 
 
 def _hung_job_advice(queue: str) -> str:

@@ -10,6 +10,7 @@ import click
 from .connection import PAGE_MAX, Cluster, with_cluster_and_json
 from .live import show
 from .output import NONE, table
+from .queue.limits import in_words, limit_of
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -43,11 +44,13 @@ class Sample(NamedTuple):
         groups: the metrics of each group, aggregated over its nodes.
         queues: `(name, in per second, out per second, ready, in flight)`, busiest first. The first poll has no rates.
         locks: `(name, number of waiters)`, most waiters first.
+        limits: the limit that holds messages back, for those of `queues` that have one.
     """
 
     groups: dict[str, dict[str, float | None]]
     queues: list[tuple[str, float | None, float | None, int, int]]
     locks: list[tuple[str, int]]
+    limits: dict[str, str]
 
 
 class TopView:
@@ -59,13 +62,17 @@ class TopView:
 
     async def poll(self) -> Sample:
         (history,) = await self._site.ask_all("node.history", samples=1)
-        return Sample(figures_of(history), await self._queues(), await self._locks())
+        queues = await self._queues()
+        limits = await self._limits([name for name, _, _, ready, _ in queues if ready])
+        return Sample(figures_of(history), queues, await self._locks(), limits)
 
     def document(self, sample: Sample) -> Mapping[str, Any]:
         names = ("queue", "in_per_s", "out_per_s", "ready", "in_flight")
         return {
             "groups": sample.groups,
-            "queues": [dict(zip(names, row, strict=True)) for row in sample.queues],
+            "queues": [
+                dict(zip(names, row, strict=True), limited_by=sample.limits.get(row[0])) for row in sample.queues
+            ],
             "locks": [{"key": key, "waiting": count} for key, count in sample.locks],
         }
 
@@ -81,8 +88,9 @@ class TopView:
         new = "The nodes have just started, and sample their metrics every five seconds."
         parts: list[RenderableType] = [table(headings, rows) if rows else new]
         if sample.queues:
-            queues = [(name, *map(rounded, figures)) for name, *figures in sample.queues]
-            parts += ["", table(("QUEUE", "IN/S", "OUT/S", "READY", "IN FLIGHT"), queues)]
+            limits = {name: in_words(limit) for name, limit in sample.limits.items()}
+            queues = [(name, *map(rounded, figures), limits.get(name, NONE)) for name, *figures in sample.queues]
+            parts += ["", table(("QUEUE", "IN/S", "OUT/S", "READY", "IN FLIGHT", "LIMITED BY"), queues)]
         if sample.locks:
             parts += ["", table(("LOCK", "WAITING"), sample.locks)]
         return Group(*parts)
@@ -100,6 +108,13 @@ class TopView:
             rows.append((name, *_rates(before.get(name), count), queue["ready"], queue["in_flight"]))
         rows.sort(key=lambda row: ((row[1] or 0) + (row[2] or 0), row[3] + row[4]), reverse=True)
         return rows[:ROWS_MAX]
+
+    async def _limits(self, names: list[str]) -> dict[str, str]:
+        """Asks only for the rows that are shown, so that the list of all queues stays small."""
+        from asyncio import gather
+
+        responses = await gather(*(self._ask("queue.stats", queue=name) for name in names))
+        return {stats["queue"]: limit for stats in responses if stats and (limit := limit_of(stats))}
 
     async def _all_queues(self, operation: str, **body: Any) -> list[tuple[float, Mapping[str, Any]]] | None:
         """Returns the rows of all pages, each with the time of its page. Returns None on failure."""

@@ -61,7 +61,8 @@ async def test_top_uses_the_operations_of_an_older_release():
     rejected = (400, {"reason": "bad_request", "detail": "This release does not know that."})
     row = {"queue": "jobs", "ready": 3, "in_flight": 1, "enqueued_total": 4, "delivered_total": 1}
     graph = {"nodes": [{"kind": "lock", "name": "A", "queue_length": 2}]}
-    script = {"queue_list": {"queues": [row], "next": None}, "lock_graph": graph}
+    script = {"queue_stats": {**row, "settings": {"paused": False}}}
+    script |= {"queue_list": {"queues": [row], "next": None}, "lock_graph": graph}
 
     async with scripted(queue_activity=rejected, lock_list=rejected, **script) as (client, _):
         sample = await top_view(client).poll()

@@ -12,6 +12,7 @@ from ..connection import Cluster, with_cluster_and_json
 from ..errors import BadUsage, CommandFailed, Conflict, NotFound
 from ..output import confirm, note, visible, warn
 from ..values import value_of
+from .limits import RATES, rate_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")
 #: The settings that can remove existing messages.
@@ -23,21 +24,34 @@ _REMOVALS = {"messages": "Messages lost", "dead": "Dead letters lost", "expiring
 
 @click.command("set")
 @click.argument("queue")
-@click.argument("settings", metavar="SETTING=VALUE...", nargs=-1, required=True)
+@click.argument("settings", metavar="SETTING=VALUE...", nargs=-1)
+@click.option("--group", metavar="NAME", help="Set concurrency, per_second, burst or paused for this message group.")
+@click.option("--reset", "resets", is_flag=True, help="Remove the exception and the hold of --group.")
 @click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
 @with_cluster_and_json
-def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_agreed: bool) -> None:
+def set_command(
+    cluster: Cluster, queue: str, settings: tuple[str, ...], group: str | None, *, resets: bool, is_agreed: bool
+) -> None:
     """Change settings of QUEUE, such as `retry_delay=5`. `stats` shows the current settings.
+
+    `concurrency`, `per_second` and `burst` limit the deliveries of the queue. `group_concurrency`, `group_per_second`
+    and `group_burst` limit those of each message group. A rate is a number, or has a unit: 5/s, 100/m, 2/h, 1/d.
 
     In a terminal, asks first if a lower TTL or dead-letter limit affects existing messages. `dry_run=true` only
     counts these messages.
     """
-    changes: dict[str, Any] = {}
+    if resets and group is None:
+        raise click.UsageError("--reset needs --group. To remove a limit of the queue, set it to 0.")
+    if resets == bool(settings):
+        raise click.UsageError("Give either SETTING=VALUE, such as retry_delay=5, or --group with --reset.")
+    changes: dict[str, Any] = {"reset": True} if resets else {}
     for each in settings:
         name, equals, value = each.partition("=")
         if not equals or name in ("", "queue"):
             raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
-        changes[name] = _decoded(value)
+        changes[name] = _decoded(name, value)
+    if group is not None and changes.setdefault("group", group) != group:
+        raise click.UsageError("--group and `group=` name different message groups.")
     _note_new(cluster, queue)
     if changes.get("dry_run"):
         preview = _configure(cluster, queue, changes)
@@ -55,7 +69,9 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_a
     cluster.print_response(response, lambda: None)
 
 
-def _decoded(given: str) -> Any:
+def _decoded(name: str, given: str) -> Any:
+    if name in RATES and given != "null":
+        return rate_of(name, given)
     value = value_of(given)
     return value if isinstance(value, str) else json.loads(bytes(value))
 
@@ -141,18 +157,20 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
 
 @click.command("pause")
 @click.argument("queue")
+@click.option("--group", metavar="NAME", help="Only this message group.")
 @with_cluster_and_json
-def pause_command(cluster: Cluster, queue: str) -> None:
+def pause_command(cluster: Cluster, queue: str, group: str | None) -> None:
     """Stop deliveries from QUEUE. Messages can still be sent to it."""
-    _set_paused(cluster, queue, True, f"`{queue}` is paused.")
+    _set_paused(cluster, queue, group, is_paused=True)
 
 
 @click.command("resume")
 @click.argument("queue")
+@click.option("--group", metavar="NAME", help="Resume this message group instead.")
 @with_cluster_and_json
-def resume_command(cluster: Cluster, queue: str) -> None:
-    """Resume deliveries from QUEUE."""
-    _set_paused(cluster, queue, False, f"`{queue}` is resumed.")
+def resume_command(cluster: Cluster, queue: str, group: str | None) -> None:
+    """Resume deliveries from QUEUE, after a pause or during a hold."""
+    _set_paused(cluster, queue, group, is_paused=False)
 
 
 def _sweep(cluster: Cluster, operation: str, **fields: Any) -> dict[str, Any]:
@@ -179,9 +197,11 @@ def _is_interactive() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def _set_paused(cluster: Cluster, queue: str, is_paused: bool, text: str) -> None:
+def _set_paused(cluster: Cluster, queue: str, group: str | None, *, is_paused: bool) -> None:
     _note_new(cluster, queue)
-    cluster.print_response(cluster.ask("queue.config", queue=queue, paused=is_paused), lambda: note(text))
+    response = cluster.ask("queue.config", queue=queue, group=group, paused=is_paused)
+    subject = f"`{queue}`" if group is None else f"The message group `{group}` of `{queue}`"
+    cluster.print_response(response, lambda: note(f"{subject} is {'paused' if is_paused else 'resumed'}."))
 
 
 def _note_new(cluster: Cluster, queue: str) -> None:

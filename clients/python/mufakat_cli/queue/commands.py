@@ -17,13 +17,14 @@ import click
 from ..advice import suggest
 from ..commands import ServiceCommands
 from ..connection import Cluster, with_cluster, with_cluster_and_json
-from ..errors import Conflict, NotFound, paused
+from ..errors import CommandFailed, Conflict, NotFound
 from ..output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible, warn
 from ..values import HELP, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 from .admin import ADMINISTRATION, STATES, absent, stats_of
+from .limits import RATES, held_back, in_words, is_held_back, limit_of, rate_text
 from .moves import MOVES
 from .schedules import COMMANDS
-from .sets import find_paused, source_from, take_as_response, with_set_options
+from .sets import find_held_back, source_from, take_as_response, with_set_options
 
 #: Maximum number of messages in one `queue.peek` request.
 PEEK_MAX = 100
@@ -35,6 +36,8 @@ WAIT_SECONDS_MAX = 3600.0
 DELAY_SECONDS_MAX = 366 * 86_400.0
 #: Maximum visibility timeout.
 VISIBILITY_SECONDS_MAX = 12 * 3600.0
+#: What a nack can hold.
+HOLDS = ("group", "queue")
 #: Message state -> why a message in that state could not be cancelled.
 NOT_CANCELLED = {
     "in_flight": "a consumer is working on it and is asked to stop",
@@ -87,7 +90,7 @@ for _each in (*ADMINISTRATION, *COMMANDS, *MOVES):
 @click.option("--at", type=Moment(), help="Earliest delivery time: 08:00, or 2026-12-21T08:00:00+01:00.")
 @click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
 @click.option("--ttl", type=Seconds(above=True, most=DELAY_SECONDS_MAX), help="Time until the message expires.")
-@click.option("--group", metavar="NAME", help="Message group. Its messages are delivered one at a time.")
+@click.option("--group", metavar="NAME", help="Message group. By default, its messages run one at a time.")
 @click.option("--once", "dedup_id", metavar="NAME", help="Skip if the queue has a message with this name.")
 @click.option("--header", "headers", metavar="NAME=TEXT", multiple=True, help="A message header. Can be repeated.")
 @click.option("--key", metavar="NAME", help="Idempotency key: a repeat within ten minutes enqueues nothing.")
@@ -204,7 +207,7 @@ def receive_command(
 
     Prints ID:RECEIPT, which `ack` and `nack` need, followed by the value. With several names, --prefix or --strict,
     the name of the queue comes before the value, and tabs separate the fields. The exit code is 5 if no message is
-    ready, and 3 if only a paused queue has messages.
+    ready, and 3 if a pause or a delivery limit holds the messages back.
     """
     source = source_from(names, prefix, is_strict=is_strict)
     if is_done and sys.stdout is None:
@@ -213,8 +216,8 @@ def receive_command(
     if is_set:
         response = cluster.run(lambda client: take_as_response(client, source, count, wait, visibility))
         if not response["ok"]:
-            if queue := cluster.run(lambda client: find_paused(client, source)):
-                raise paused(queue, response)
+            if queue := cluster.run(lambda client: find_held_back(client, source)):
+                raise held_back(queue, response)
             raise NotFound("None of these queues has a message to deliver.", response)
     else:
         response = _receive_from(cluster, names[0], count, wait, visibility)
@@ -246,8 +249,8 @@ def _receive_from(cluster: Cluster, queue: str, count: int, wait: float, visibil
     if response["ok"]:
         return response
     stats = stats_of(cluster, queue, response)
-    if stats["settings"]["paused"] and stats["ready"]:
-        raise paused(queue, response)
+    if is_held_back(stats):
+        raise held_back(stats, response)
     if stats.get("held_up"):
         raise NotFound(f"`{queue}` has messages, but each is blocked by its message group.", response)
     raise NotFound(f"`{queue}` has no ready messages.", response)
@@ -272,7 +275,11 @@ class RunCommand(click.Command):
 @click.option(
     "--concurrency", type=click.IntRange(1), default=1, show_default=True, help="Parallel commands in total."
 )
-@click.option("--idle", type=Seconds(), help="Exit after this time without work. Default: never.")
+@click.option(
+    "--idle",
+    type=Seconds(),
+    help="Exit after this time without work, unless messages wait for their turn under a limit.",
+)
 @click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the queue's visibility and retry delays.")
 @click.option("--drain", type=Seconds(), help="After SIGTERM, give running commands this time to finish.")
 @with_cluster
@@ -334,18 +341,24 @@ def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
 @command.command("nack")
 @click.argument("message")
 @click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before redelivery.")
+@click.option("--hold", type=click.Choice(HOLDS), help="Deliver nothing of its group or queue during --delay.")
 @click.option("--reason", metavar="TEXT", help="Reason for the failure, stored with the message.")
 @click.option("--dead", "is_dead", is_flag=True, help="Make it a dead letter instead of redelivering it.")
 @with_cluster_and_json
-def nack_command(cluster: Cluster, message: str, delay: float | None, reason: str | None, *, is_dead: bool) -> None:
+def nack_command(
+    cluster: Cluster, message: str, delay: float | None, hold: str | None, reason: str | None, *, is_dead: bool
+) -> None:
     """Return a message to its queue, by default for redelivery after the queue's `retry_delay`.
 
     MESSAGE is the ID:RECEIPT that `receive` printed.
     """
-    if is_dead and delay is not None:
-        raise click.UsageError("--dead and --delay cannot be combined: a dead letter is not redelivered.")
+    if is_dead and (delay is not None or hold):
+        other = "--hold" if hold else "--delay"
+        raise click.UsageError(f"--dead and {other} cannot be combined: a dead letter is not redelivered.")
+    if hold and not delay:
+        raise click.UsageError("--hold needs a --delay above 0, which is the duration of the hold.")
     operation = "queue.reject" if is_dead else "queue.nack"
-    response = cluster.ask(operation, delay=delay, reason=reason, **_delivery(message))
+    response = cluster.ask(operation, delay=delay, hold=hold, reason=reason, **_delivery(message))
     _check_delivered((message,), response)
     cluster.print_response(response, lambda: None)
 
@@ -438,17 +451,49 @@ def stats_command(cluster: Cluster, queue: str) -> None:
         if not response["exists"]:
             click.echo(visible(absent(queue)), err=True)
         text = {name: value for name, value in response.items() if name not in ("ok", "queue", "exists", "settings")}
+        if limit := text.get("limited_by"):
+            text["limited_by"] = in_words(limit)
         rows = [(name.replace("_", " "), NONE if value is None else value) for name, value in text.items()]
         print_table(("MESSAGES", ""), rows)
         click.echo()
-        settings = [(name, NONE if value is None else as_text(value)) for name, value in response["settings"].items()]
-        print_table(("SETTING", ""), settings)
+        print_table(("SETTING", ""), [(name, _setting(name, value)) for name, value in response["settings"].items()])
 
     cluster.print_response(response, show)
 
 
+def _setting(name: str, value: Any) -> str:
+    return rate_text(value) if name in RATES else NONE if value is None else as_text(value)
+
+
+@command.command("exceptions")
+@click.argument("queue")
+@click.option("--after", metavar="GROUP", help="Start after this message group.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@with_cluster_and_json
+def exceptions_command(cluster: Cluster, queue: str, after: str | None, limit: int) -> None:
+    """List the message groups of QUEUE that have their own limits, or are paused or held.
+
+    `-` means that the group follows the queue's setting. `set --group` changes an exception.
+    """
+    if "exceptions" not in stats_of(cluster, queue):
+        raise CommandFailed("This node's release has no delivery limits. Upgrade all nodes first.")
+    response = cluster.read_pages("queue.exceptions", "exceptions", limit, queue=queue, after=after)
+    headings = ("GROUP", "CONCURRENCY", "RATE", "BURST", "PAUSED", "HELD FOR")
+    rows = [
+        (
+            each["group"],
+            *(_setting(name, each[name]) for name in ("concurrency", "per_second", "burst", "paused")),
+            seconds(each["held_for_s"]),
+        )
+        for each in response["exceptions"]
+    ]
+    cluster.print_response(response, lambda: print_table(headings, rows))
+
+
 def _remarks(queue: dict[str, Any], sort: str | None) -> str:
     remarks = ["paused"] if queue["settings"]["paused"] else []
+    if (limit := limit_of(queue)) not in (None, "paused"):
+        remarks.append(f"limited by {in_words(str(limit))}")
     if sort == "oldest" and queue["oldest_age_s"] is not None:
         remarks.append(f"waiting for {seconds(queue['oldest_age_s'])}")
     if sort == "running" and queue["oldest_running_s"] is not None:

@@ -1,12 +1,14 @@
 """Lets `queue receive` and `queue run` use a set of queues: several names, or a prefix."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing
 from os.path import commonprefix
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ..connection import PAGE_MAX
+from .limits import STOPPING, is_held_back, limit_of
 
 if TYPE_CHECKING:
     from mufakat import Client, Message, Queues
@@ -60,17 +62,31 @@ def _fields_of(message: "Message[Any]") -> dict[str, Any]:
     return fields | {name: value for name, value in optional.items() if value}
 
 
-async def find_paused(client: "Client", source: "Source") -> str | None:
-    """Returns a queue of the set that is paused and has ready messages."""
+async def find_held_back(client: "Client", source: "Source") -> Mapping[str, Any] | None:
+    """Returns a queue of the source whose ready messages wait for a limit. Prefers one that is only slowed down."""
+    if source.is_single:
+        stats = await client.ask("queue.stats", {"queue": source.names[0]}, changes=False)
+        return stats if is_held_back(stats) else None
     names, prefix = set(source.names), source.prefix or commonprefix(source.names)  # noqa: RUF071  # not paths
-    page: dict[str, Any] = {"prefix": prefix, "sort": "ready", "limit": PAGE_MAX}
+    found = {}
+    async with aclosing(_listed(client, prefix=prefix, sort="ready")) as queues:
+        async for queue in queues:
+            if not queue["ready"]:
+                break
+            if (source.prefix or queue["queue"] in names) and is_held_back(queue):
+                found[queue["queue"]] = queue
+    if found and source.prefix:
+        # A prefix skips each dead-letter queue. Only its sources tell that it is one, and they may have any name.
+        async for queue in _listed(client):
+            found.pop(queue["settings"]["dead_letter_queue"], None)
+    return min(found.values(), key=lambda queue: limit_of(queue) in STOPPING, default=None)
+
+
+async def _listed(client: "Client", **query: Any) -> AsyncGenerator[Mapping[str, Any]]:
     while True:
-        response = await client.ask("queue.list", page, changes=False)
-        for row in response["queues"]:
-            if not row["ready"]:
-                return None
-            if row["settings"]["paused"] and (source.prefix or row["queue"] in names):
-                return str(row["queue"])
+        response = await client.ask("queue.list", {**query, "limit": PAGE_MAX}, changes=False)
+        for queue in response["queues"]:
+            yield queue
         if response["next"] is None:
-            return None
-        page["after"] = response["next"]
+            return
+        query["after"] = response["next"]

@@ -7,14 +7,15 @@
 
 With `--drain`, SIGTERM first lets the commands finish. This process exits only after its commands have exited. If it
 is killed or suspended, the `guard` of each command stops that command. Each message is fetched with a separate
-request. The message is thus not tied to a connection, and is not requeued if the node that delivered it stops.
+request. The message is thus not tied to a connection, and is not requeued if the node that delivered it stops. No
+message is fetched in advance, so the commands start at the pace of the queue's delivery limits.
 """
 
 import asyncio
 import os
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing, suppress
 from math import inf
 from typing import Any
@@ -26,13 +27,14 @@ from mufakat._consuming.message import VISIBILITY_SECONDS
 from mufakat._working.jobs import Jobs
 from mufakat.messages import END_SECONDS, EXTENDED_SHARE, Source
 
-from ..errors import CommandFailed, paused
+from ..errors import CommandFailed
 from ..guard.guard import FORWARDED_SIGNALS
 from ..guard.guarded import Exit, Guarded
 from ..guard.pool import GuardPool
 from ..lock.running import KILL_SECONDS, add_signal_handlers
 from ..output import as_text, note, seconds, visible
-from .sets import find_paused, queues_of
+from .limits import STOPPING, held_back, limit_of
+from .sets import find_held_back, queues_of
 
 #: Maximum time that one request waits for a message.
 TAKE_SECONDS = 20.0
@@ -77,6 +79,10 @@ class Worker:
         #: Ids of messages whose latest attempt failed. Recorded only if `idle_s` is set, to choose the exit code.
         self._failed: set[str] = set()
         self._idle_since_s = time.monotonic()
+        #: Minimum wait of a request. It doubles whenever a limit outlasts it, so that such checks become rare.
+        self._limited_wait_s = 0.0
+        #: A queue whose messages a pause or a hold kept back when the idle time ended.
+        self._stopped: Mapping[str, Any] | None = None
         #: True if the last request for a message failed because the cluster was unavailable.
         self._is_unavailable = False
         self._ended_by: signal.Signals | None = None
@@ -86,7 +92,7 @@ class Worker:
 
         Raises:
             MufakatError: receiving was rejected, or no node could be reached at the start or while idle.
-            CommandFailed: the worker is idle, but a queue is paused or the command failed for some messages.
+            CommandFailed: the worker is idle, but a queue is paused or held, or the command failed for some messages.
             OSError: the command cannot be run.
         """
         self._end_by_signals()
@@ -101,7 +107,7 @@ class Worker:
                     await asyncio.wait({self._receiving})
                     await self._drain(self._drain_s or 0.0)
                 if self._ended_by is None:
-                    await self._check_done(client)
+                    self._check_done()
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         except asyncio.CancelledError:
@@ -135,7 +141,7 @@ class Worker:
         add_signal_handlers(FORWARDED_SIGNALS, on_signal)
 
     async def _receive(self, queue: Queues, client: Client) -> None:
-        while (message := await self._next(queue)) is not None:
+        while (message := await self._next(queue, client)) is not None:
             self._jobs.start(message, self._work(message, client), "work on").add_done_callback(self._on_worked)
 
     async def _drain(self, drain_s: float) -> None:
@@ -144,21 +150,27 @@ class Worker:
         if unfinished := await self._jobs.drain(drain_s):
             click.echo(f"{unfinished} command(s) did not finish within --drain.", err=True)
 
-    async def _next(self, queue: Queues) -> Message[Any] | None:
+    async def _next(self, queue: Queues, client: Client) -> Message[Any] | None:
         """Returns the next message, or None when the idle time has passed."""
         while True:
             if len(self._jobs.running) >= self._concurrency:
                 await asyncio.wait(self._jobs.running, return_when=asyncio.FIRST_COMPLETED)
                 continue
-            left_s = self._idle_left_s()
+            left_s = max(self._idle_left_s(), self._limited_wait_s)
             if self._jobs.running:
                 # The worker cannot exit while a command runs. Without a minimum wait, `--idle 0` would busy-loop.
                 left_s = max(left_s, TAKE_SECONDS_MIN)
             message = await self._take(queue, min(left_s, TAKE_SECONDS))
             if message is not None:
                 return message
-            if not self._jobs.running and not self._idle_left_s():
+            if self._jobs.running or self._idle_left_s():
+                continue
+            # A limited queue looks empty to a consumer.
+            limited = await find_held_back(client, self._source)
+            if limited is None or limit_of(limited) in STOPPING:
+                self._stopped = limited
                 return None
+            self._limited_wait_s = min(max(2 * self._limited_wait_s, TAKE_SECONDS_MIN), TAKE_SECONDS)
 
     def _idle_left_s(self) -> float:
         if self._idle_s is None:
@@ -222,14 +234,10 @@ class Worker:
             raise OSError(ended.errno, os.strerror(ended.errno), self._words[0])
         return ended
 
-    async def _check_done(self, client: Client) -> None:
-        """Raises `CommandFailed` if work remains: a queue is paused, or some messages failed."""
-        if self._source.is_single:
-            stats = await client.queue(self._source.names[0]).stats()
-            if stats["ready"] and stats["settings"]["paused"]:
-                raise paused(self._source.names[0])
-        elif name := await find_paused(client, self._source):
-            raise paused(name)
+    def _check_done(self) -> None:
+        """Raises `CommandFailed` if work remains: a queue is paused or held, or some messages failed."""
+        if self._stopped is not None:
+            raise held_back(self._stopped)
         if self._failed:
             raise CommandFailed(f"Messages that failed and did not succeed on a retry here: {len(self._failed)}.")
 
