@@ -140,11 +140,12 @@ def measure(
     )
     others = [*queries.totals(store)]
     named = [each for each in named or _labelled(store, is_full) if each != OTHER_QUEUES]
+    consumers, other_consumers = wait_lists.waiting_for(named)
     for name in named:
         for index, number in enumerate(queries.counts(store, name)):
             others[index] -= number
             yield families[index], (name,), number
-        yield metrics.mufakat_queue_consumers, (name,), wait_lists.waiting_for(name)
+        yield metrics.mufakat_queue_consumers, (name,), consumers[name]
         oldest_s = queries.oldest_ready_s(store, name, now_ms)
         yield metrics.mufakat_queue_oldest_seconds, (name,), oldest_s
         if name in store.queues and (limit := limit_of(store, store.queues[name], now_ms)):
@@ -152,7 +153,7 @@ def measure(
             yield metrics.mufakat_queue_deliverable, (name,), queries.deliverable(store, name)
     for family, number in zip(families, others, strict=True):
         yield family, (OTHER_QUEUES,), number
-    yield metrics.mufakat_queue_consumers, (OTHER_QUEUES,), wait_lists.waiting_for_others(named)
+    yield metrics.mufakat_queue_consumers, (OTHER_QUEUES,), other_consumers
     for name, seconds in _running_seconds(store, named, now_ms).items():
         yield metrics.mufakat_queue_oldest_running_seconds, (name,), seconds
 

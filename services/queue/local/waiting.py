@@ -35,7 +35,7 @@ from .sleepers import ListsByQueue, Waiter, WaitList
 #: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000
 #: Maximum number of names in the different lists of queues that are in use at one node. Each takes up to 500 bytes.
-LISTED_NAMES_MAX = 500_000
+LISTED_NAMES_MAX = 300_000
 
 
 class WaitLists:
@@ -109,18 +109,21 @@ class WaitLists:
         """Returns True if a dequeue would find a message in this node's state."""
         return self._node.machine.has_state and self._node.machine.inner.has_ready(source)
 
-    def waiting_for(self, queue: str) -> int:
-        """Returns the number of waiting consumers whose queue or set includes this queue."""
-        lists = (each for each in self._of_sets.values() if queue in each.places)
-        single = (self._of_queues[queue],) if queue in self._of_queues else ()
-        return sum(len(each.waiters) for each in (*single, *self._prefixes_of(queue), *lists))
-
-    def waiting_for_others(self, queues: Collection[str]) -> int:
-        """Returns the number of waiting consumers that a queue outside of `queues` could serve."""
-        known = set(queues)
-        lists = (each for each in self._of_sets.values() if each.places and known.issuperset(each.places))
-        single = (self._of_queues[name] for name in known if name in self._of_queues)
-        return self.waiting - sum(len(each.waiters) for each in (*single, *lists))
+    def waiting_for(self, queues: Collection[str]) -> tuple[dict[str, int], int]:
+        """Returns the number of waiting consumers that each of these queues could serve, and the number that any
+        other queue could serve."""
+        counts = {name: sum(len(each.waiters) for each in self._prefixes_of(name)) for name in queues}
+        others = self.waiting
+        for name in counts.keys() & self._of_queues.keys():
+            counts[name] += len(self._of_queues[name].waiters)
+            others -= len(self._of_queues[name].waiters)
+        for wait_list in self._of_sets.values():
+            common = counts.keys() & wait_list.places.keys()
+            for name in common:
+                counts[name] += len(wait_list.waiters)
+            if common and len(common) == len(wait_list.places):
+                others -= len(wait_list.waiters)
+        return counts, others
 
     def _open(self, source: Source) -> WaitList:
         table, key = (self._of_queues, source) if isinstance(source, str) else (self._of_sets, source.key)

@@ -19,6 +19,7 @@ from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE, SCOPE_SINCE
 
 from ..replicated.capacity import Capacity, quota
+from ..replicated.life_cycle import requeued_before
 from ..replicated.messages import NO_DETAILS, Details, Message
 from ..replicated.state import Lane, Queue
 from ..replicated.store import QueueStore
@@ -26,8 +27,8 @@ from .commands import CancelMove, CancelMoveResult, Move, MoveOn, MoveResult, St
 from .scope import MoveScope
 from .state import MOVES_MAX, FailureReason, MoveRecord
 
-#: `(lane, id, message)`. A lane lists the ready ids of one priority.
-Head = tuple[Lane, int, Message]
+#: `(lane, id, message)`. A lane lists the ready ids of one priority. A message of a closed group has no lane.
+Head = tuple[Lane | None, int, Message]
 
 
 def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Move) -> MoveResult:
@@ -123,6 +124,8 @@ def is_blocked(store: QueueStore, move: MoveRecord) -> bool:
     queue = store.queues.get(move.said.queue)
     if move.state != "running" or queue is None or queue.groups is None or not queue.held_up:
         return False
+    if _head_of_closed_group(store, queue) is not None:
+        return False
     groups, scope = queue.groups, queue.move_scope
     if scope is None:
         return not move.has_scope and queue.ready == queue.held_up
@@ -144,21 +147,41 @@ def _heads(store: QueueStore, queue: Queue) -> Iterator[Head]:
         message_id = next(lane.heads(store.messages.__contains__), None)
         if message_id is not None:
             yield lane, message_id, store.messages[message_id]
+    if head := _head_of_closed_group(store, queue):
+        yield head
+
+
+def _head_of_closed_group(store: QueueStore, queue: Queue) -> Head | None:
+    """Returns the oldest held-up message if only a delivery limit holds it back. A move is not a delivery."""
+    message_id = None if queue.scopes is None else queue.oldest_held_up()
+    if message_id is None or queue.groups is None:
+        return None
+    message = store.messages[message_id]
+    ready = queue.groups.ready_of(message.group)
+    assert ready is not None, message_id
+    is_next = queue.groups.is_free(message.group, ready) and ready.first_waiting() == message.position(message_id)
+    return (None, message_id, message) if is_next else None
 
 
 def _transfer(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord, head: Head) -> MoveRecord:
     """Moves one message and returns the updated move. An expired message is dropped, as in a dequeue."""
     context.spend(1)
     lane, message_id, message = head
-    if store.is_expired(queue, message):
+    if lane is not None and queue.scopes is not None and message.group and requeued_before(store, queue, *head[1:]):
         lane.pop()
+        store.deactivate(queue, message_id, message)
+        return move
+    if store.is_expired(queue, message):
+        if lane is not None:
+            lane.pop()
         store.drop(queue, message_id, message)
         queue.counters.expired += 1
         return move
     to = _target_of(store, move.said.to, message)
     if not isinstance(to, Queue):
         return replace(move, state="failed", trouble=to)
-    lane.pop()
+    if lane is not None:
+        lane.pop()
     ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
     store.transfer(context, queue, message_id, message, to, _kept(context, message, to), ttl_ms, context.time_ms)
     return replace(move, moved=move.moved + 1)

@@ -32,12 +32,13 @@ class NewMessages:
         self._details = [details_of(new, context.version) for new in messages]
         #: For each message, the bytes that its optional fields count towards the limits.
         self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
-        #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `check`.
+        #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `admit`.
         self._firsts: list[int | None] = [None] * len(messages)
         self._has_dedup_ids = any([new.dedup_id for new in messages])
 
-    def check(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> ErrorResult | None:
-        """Returns an error result if the messages do not fit. `done_id` is the message that an `AckThen` removes."""
+    def admit(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> ErrorResult | None:
+        """Makes room for the queues of the messages, or returns an error result if the messages do not fit.
+        `done_id` is the message that an `AckThen` removes."""
         wanted: dict[str, tuple[int, int]] = {}
         window_ids: dict[str, list[str]] = {}
         large_bytes = 0
@@ -62,12 +63,14 @@ class NewMessages:
             count, size = wanted.get(done.queue, (0, 0))
             wanted[done.queue] = (count - 1, size - (done.counted_bytes - MESSAGE_OVERHEAD_BYTES))
             large_bytes -= done.large_bytes
-        return capacity.check(wanted, large_bytes) or capacity.check_dedup_ids(window_ids, self._version)
+        error = capacity.check(wanted, large_bytes) or capacity.check_dedup_ids(window_ids, self._version)
+        if error is None:
+            capacity.make_room(wanted)
+        return error
 
-    def enqueue(self, store: QueueStore, capacity: Capacity, context: ApplyContext) -> EnqueueBatchResult:
+    def enqueue(self, store: QueueStore, context: ApplyContext) -> EnqueueBatchResult:
         """Enqueues the messages and returns their ids in order. A duplicate gets the id of the earlier message."""
         context.spend(len(self._messages))
-        capacity.make_room({new.queue for new in self._messages})
         if not self._has_dedup_ids:
             return {"ok": True, "msg_ids": self._add(store, context, range(len(self._messages)))}
         firsts = self._reserve_ids(store, context)
@@ -113,7 +116,7 @@ class NewMessages:
             name, group, dedup_id = new.queue, new.group, new.dedup_id
             if dedup_id:
                 if (name, dedup_id) in taken:
-                    # Look again, because an earlier message of this batch may have reserved the id after `check`.
+                    # Look again, because an earlier message of this batch may have reserved the id after `admit`.
                     firsts[index] = first_with(store, name, dedup_id)
                 taken.add((name, dedup_id))
             if firsts[index] is not None:

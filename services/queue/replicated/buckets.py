@@ -85,9 +85,6 @@ class BucketTimers:
         #: The first bucket of each queue.
         self._firsts: SortedSet[Bucket] = SortedSet()
 
-    def __bool__(self) -> bool:
-        return bool(self._by_queue)
-
     def first(self) -> Bucket | None:
         return self._firsts.first()
 
@@ -95,27 +92,31 @@ class BucketTimers:
         return self._by_queue.get(queue, ())
 
     def add(self, bucket: Bucket) -> None:
-        own = self._detach(bucket.queue)
+        if bucket.queue not in self._by_queue:
+            self._by_queue[bucket.queue] = SortedSet()
+        own = self._by_queue[bucket.queue]
+        first = own.first()
         own.add(bucket)
-        self._attach(own)
+        if first is None or bucket < first:
+            self._replace_first(first, bucket)
 
     def remove(self, bucket: Bucket) -> None:
-        own = self._detach(bucket.queue)
+        own = self._by_queue[bucket.queue]
+        was_first = own.first() is bucket
         own.remove(bucket)
-        self._attach(own)
+        if was_first:
+            self._replace_first(bucket, own.first())
+        if not own:
+            del self._by_queue[bucket.queue]
 
     def take_parts(self, queue: str) -> list[list[Bucket]]:
         """Removes the buckets of a queue. Returns them in small parts, for the caller to free gradually."""
-        return self._detach(queue).take_parts()
+        own = self._by_queue.pop(queue, SortedSet())
+        self._replace_first(own.first(), None)
+        return own.take_parts()
 
-    def _detach(self, queue: str) -> SortedSet[Bucket]:
-        if queue not in self._by_queue:
-            return SortedSet()
-        own = self._by_queue.pop(queue)
-        self._firsts.remove(next(iter(own)))
-        return own
-
-    def _attach(self, own: SortedSet[Bucket]) -> None:
-        if (first := own.first()) is not None:
-            self._by_queue[first.queue] = own
-            self._firsts.add(first)
+    def _replace_first(self, old: Bucket | None, new: Bucket | None) -> None:
+        if old is not None:
+            self._firsts.remove(old)
+        if new is not None:
+            self._firsts.add(new)

@@ -187,9 +187,12 @@ class Capacity:
         return own_bytes + added <= limit
 
     def _total_error(self, name: str) -> ErrorResult:
+        others = f"dead letters use {self._store.dead_bytes} bytes"
+        if name == "memory_bytes_max" and (bucket_bytes := self._store.limiter.bucket_bytes):
+            others += f", and the rates and holds of message groups {bucket_bytes}"
         return quota(
-            f"{TOTAL_EXCEEDED} {self._limit[name]} bytes (dead letters use {self._store.dead_bytes} bytes); consume "
-            f"or purge messages, or raise `{name}` with /admin/limits"
+            f"{TOTAL_EXCEEDED} {self._limit[name]} bytes ({others}); consume or purge messages, or raise `{name}` "
+            "with /admin/limits"
         )
 
     def _full_error(self, queue: Queue, limit: Limit) -> ErrorResult:

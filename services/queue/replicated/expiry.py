@@ -115,6 +115,9 @@ def _heads(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
         for lane in queue.lanes:
             for message_id in lane.heads(store.messages.__contains__):
                 yield message_id, store.messages[message_id]
+        # A closed message group has no message in a lane, perhaps for days.
+        if queue.scopes is not None and (held_up := queue.oldest_held_up()) is not None:
+            yield held_up, store.messages[held_up]
 
 
 def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:

@@ -16,7 +16,7 @@ from mufakat_server.services.base.replicated.versions import (
 )
 
 from . import leftovers
-from .limiter import limit_of, obstacle_of
+from .limiter import obstacle_of
 from .messages import (
     DEAD,
     DELAYED,
@@ -75,14 +75,21 @@ def take(store: QueueStore, queue: Queue) -> tuple[int, Message] | None:
 
 def _turn_of_group(store: QueueStore, queue: Queue, message_id: int, active: Message) -> tuple[int, Message] | None:
     """Returns the message that the group of `active` delivers now. Returns None if the group has closed."""
-    group = active.group
-    is_open = obstacle_of(queue, group, store.time_ms) is None
-    if is_open and limit_of(queue, group).concurrency == 1:
+    is_open = obstacle_of(queue, active.group, store.time_ms) is None
+    earlier = requeued_before(store, queue, message_id, active) if is_open else None
+    if is_open and earlier is None:
         return message_id, active
-    # With a higher concurrency, an earlier message may have been requeued after this one became active.
-    queue.deactivate(message_id, active)
-    store.changed_groups[queue, group] = None
-    return next_waiting(store, queue, group) if is_open else None
+    store.deactivate(queue, message_id, active)
+    return earlier
+
+
+def requeued_before(store: QueueStore, queue: Queue, message_id: int, active: Message) -> tuple[int, Message] | None:
+    """Returns an earlier message of the group that was requeued after `active` became active, or None. That needs a
+    concurrency above 1."""
+    first = next_waiting(store, queue, active.group)
+    if first is None or not first[1].receipt:
+        return None
+    return first if first[1].position(first[0]) < active.position(message_id) else None
 
 
 def next_waiting(store: QueueStore, queue: Queue, group: str) -> tuple[int, Message] | None:

@@ -23,7 +23,7 @@ from msgspec.structs import astuple, replace
 from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .buckets import TOKEN, UNLIMITED, Bucket, BucketTimers, DeliveryLimit
-from .limits import BUCKET_OVERHEAD_BYTES, EXCEPTION_OVERHEAD_BYTES
+from .limits import BUCKET_CHECK_MS, BUCKET_OVERHEAD_BYTES, EXCEPTION_OVERHEAD_BYTES
 from .scopes import NO_EXCEPTION, GroupException, Scopes
 from .state import Queue
 
@@ -121,9 +121,8 @@ class Limiter:
             self._remove(queue, bucket.group)
             return
         held_until_ms = bucket.held_until_ms if bucket.held_until_ms > now_ms else 0
-        self._put(
-            queue, replace(bucket, due_ms=held_until_ms or ends_ms, held_until_ms=held_until_ms, is_blocking=False)
-        )
+        due_ms = held_until_ms or min(ends_ms, now_ms + BUCKET_CHECK_MS)
+        self._put(queue, replace(bucket, due_ms=due_ms, held_until_ms=held_until_ms, is_blocking=False))
 
     def set_exception(self, queue: Queue, group: str, exception: GroupException) -> None:
         scopes = queue.ensure_scopes()

@@ -38,6 +38,8 @@ def configure_group(
     before = NO_EXCEPTION if known is None else exception_of(known, group)
     changes = {name: value for name in before.__struct_fields__ if (value := getattr(command, name)) is not None}
     exception = NO_EXCEPTION if command.reset else replace(before, **changes)
+    if known is None and exception == NO_EXCEPTION:
+        return {"ok": True}
     is_new = before == NO_EXCEPTION != exception
     error = capacity.check_queues((command.queue,)) or (capacity.check_exception(group) if is_new else None)
     if error is not None:

@@ -101,7 +101,7 @@ BATCH_MAX = 1_000
 #: Maximum number of names in the list of queues of a dequeue. A prefix has no such limit.
 QUEUES_PER_LIST_MAX = 20_000
 #: Maximum size of the stored lists of queues, and the bytes added for each list and name (measured: 330 and 57).
-LISTS_BYTES_MAX = 32 << 20
+LISTS_BYTES_MAX = 96 << 20
 LIST_OVERHEAD_BYTES, LISTED_NAME_OVERHEAD_BYTES = 1_000, 64
 #: A stored list is forgotten when no dequeue has used it for this long. The check runs every `FORGET_EVERY_MS`.
 LIST_IDLE_MS = 3_600_000
@@ -133,8 +133,10 @@ DELIVERIES_MAX_MAX = 1_000_000
 #: Highest `concurrency` and `burst`, and the range of `per_second`. The lowest rate is once in 11.6 days.
 CONCURRENCY_MAX, BURST_MAX = 10_000_000, 1_000_000
 PER_SECOND_MIN, PER_SECOND_MAX = 0.000_001, 1_000_000
-#: Bytes added to the name of a message group for its token bucket or hold, and for its exception. Measured: 290, 200.
+#: Bytes added to the name of a message group for its token bucket or hold, and for its exception. Measured: 270, 215.
 BUCKET_OVERHEAD_BYTES, EXCEPTION_OVERHEAD_BYTES = 300, 250
+#: A bucket is checked at least this often, so that it is forgotten after its rate was raised or removed.
+BUCKET_CHECK_MS = 3_600_000
 #: Maximum size of the exceptions of all queues.
 EXCEPTION_BYTES_MAX = 64 << 20
 

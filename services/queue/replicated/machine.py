@@ -212,8 +212,10 @@ class QueueMachine:
         now_ms = store.time_ms = context.time_ms
         store.version = context.version
         if store.in_flight_max != (in_flight_max := self.limits.in_force["in_flight_per_queue_max"]):
+            # A node that was restored after the change skips this, so it must not change replicated state.
             store.in_flight_max = in_flight_max
-            store.reopened.update(dict.fromkeys(store.queues))
+            for queue in filter(store.deliverable, store.queues.values()):
+                store.offer(context, queue)
         left = due_max = DUE_PER_ENTRY_MAX
         if context.version >= BOUNDED_SINCE:
             left = due_max = min(due_max, DUE_ALONE_MAX if command is None else DUE_BEFORE_COMMAND_MAX)
@@ -325,10 +327,10 @@ class QueueMachine:
 
     def _enqueue_with_more(self, context: ApplyContext, command: commands.Enqueue) -> EnqueueResult:
         arrival = NewMessages(context, delays.with_dates(context, [command]) if command.date_ms else [command])
-        error = arrival.check(self.store, self._capacity)
+        error = arrival.admit(self.store, self._capacity)
         if error is not None:
             return {**error}
-        batch = arrival.enqueue(self.store, self._capacity, context)
+        batch = arrival.enqueue(self.store, context)
         result: EnqueueResult = {"ok": True, "msg_id": batch["msg_ids"][0]}
         return {**result, "duplicate": True} if "duplicates" in batch else result
 
@@ -340,8 +342,8 @@ class QueueMachine:
             messages = delays.with_dates(context, messages)
         if command.more:
             new = NewMessages(context, messages)
-            error = new.check(self.store, self._capacity)
-            return new.enqueue(self.store, self._capacity, context) if error is None else {**error}
+            error = new.admit(self.store, self._capacity)
+            return new.enqueue(self.store, context) if error is None else {**error}
         # Consecutive messages of one queue are added together.
         runs = [(name, list(run)) for name, run in groupby(messages, attrgetter("queue"))]
         wanted: dict[str, tuple[int, int]] = {}
@@ -385,11 +387,11 @@ class QueueMachine:
         if command.dates_ms:
             messages = delays.with_dates(context, messages)
         new = NewMessages(context, messages)
-        error = new.check(self.store, self._capacity, done_id=command.msg_id)
+        error = new.admit(self.store, self._capacity, done_id=command.msg_id)
         if error is not None:
             return {**error}
         self._acknowledge(command.msg_id, command.receipt)
-        return new.enqueue(self.store, self._capacity, context)
+        return new.enqueue(self.store, context)
 
     def _ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> AckBatchResult:
         results: list[AckItemResult] = []

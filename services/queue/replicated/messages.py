@@ -231,6 +231,10 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         details = self.details or NO_DETAILS
         return details.since_ms or details.arrived_ms or self.enqueued_ms
 
+    def position(self, message_id: int) -> int:
+        """Returns the sort key within the message group."""
+        return (self.details and self.details.position) or message_id
+
     def serial(self, message_id: int) -> int:
         """Returns the number that decides whether a purge, redrive or delete affects the message."""
         return message_id if self.details is None else self.details.serial or message_id

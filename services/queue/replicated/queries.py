@@ -194,8 +194,8 @@ def _oldest_ready(store: QueueStore, queue: Queue) -> Message | None:
     if not queue.ready:
         return None
     heads = [head for lane in queue.lanes for head in lane.heads(store.messages.__contains__)]
-    if queue.groups is not None and (waiting := queue.groups.waiting.first()) is not None:
-        heads.append(queue.groups.id_at(waiting))
+    if (held_up := queue.oldest_held_up()) is not None:
+        heads.append(held_up)
     return min((store.messages[head] for head in sorted(heads)), key=attrgetter("ready_ms"))
 
 

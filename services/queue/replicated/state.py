@@ -378,11 +378,16 @@ class Queue:
         self.enter(message_id, message, active=True)
 
     def deactivate(self, message_id: int, message: Message) -> None:
-        """Makes an active message wait in its message group again. The caller has popped its id from the lane."""
+        """Undoes `activate`, except that the caller pops the id from the lane."""
         groups = self._known_groups()
         groups.leave(message.group, message_id, message)
         groups.enter(message.group, message_id, message)
         self.held_up += 1
+
+    def oldest_held_up(self) -> int | None:
+        """Returns the id of the first ready message that waits in its message group, or None."""
+        position = None if self.groups is None else self.groups.waiting.first()
+        return None if self.groups is None or position is None else self.groups.id_at(position)
 
     def enter_new(self, ids: Sequence[int], messages: Sequence[Message]) -> int:
         """Like `enter`, for a batch of new messages. Returns how many are ready and have no message group."""

@@ -487,15 +487,29 @@ class QueueStore:
             self.announce_ready(context, queue)
 
     def announce_ready(self, context: ApplyContext, queue: Queue) -> None:
-        """Offers the queue to its sets, and wakes the consumers that wait at this node, unless the queue is closed.
+        """Offers the queue unless it is closed.
 
         Call this whenever `available` may have become positive. Otherwise a node that has built the line of a set
         earlier would skip the queue, and the replicas would differ.
         """
-        if not queue.settings.paused if queue.scopes is None else self.limiter.admits(queue, QUEUE, self.time_ms):
-            context.events.append((READY_TOPIC, queue.name))
-            if queue.name not in self.offers.names:
-                self.offers.add(queue.name)
+        is_open = (
+            not queue.settings.paused if queue.scopes is None else self.limiter.admits(queue, QUEUE, self.time_ms)
+        )
+        if is_open:
+            self.offer(context, queue)
+
+    def offer(self, context: ApplyContext, queue: Queue) -> None:
+        """Tells the sets of the queue, and the consumers that wait at this node. It changes no replicated state."""
+        context.events.append((READY_TOPIC, queue.name))
+        if queue.name not in self.offers.names:
+            self.offers.add(queue.name)
+
+    def deactivate(self, queue: Queue, message_id: int, message: Message) -> None:
+        """Makes an active message wait in its message group again. The caller has popped its id from the lane."""
+        queue.deactivate(message_id, message)
+        self.changed_groups[queue, message.group] = None
+        if queue.settings.message_ttl_ms:
+            self.changed_queues[queue] = None
 
     def announce_reopened(self, context: ApplyContext) -> None:
         for name in self.reopened:

@@ -21,8 +21,9 @@ from .queue_sets import QueueSet
 from .state import Queue
 from .store import QueueStore
 
-#: Maximum total size of the lines, in names. A name takes up to 300 bytes, and an empty line as much as four names.
-LINED_NAMES_MAX = 200_000
+#: Maximum total size of the lines, in names. It exceeds the lists of the consumers of three nodes. A name takes about
+#: 150 bytes, and an empty line as much as four names.
+LINED_NAMES_MAX = 1_000_000
 LINE_OVERHEAD_NAMES = 4
 
 
@@ -51,6 +52,7 @@ class Turns:
         self._prefixes: PrefixTable[Line] = PrefixTable()
         #: Name -> the lines of the lists that have this name, but not in their heap.
         self._absent: dict[str, set[Line]] = {}
+        #: A list counts with all its names, and a prefix with those in its heap.
         self._size = 0
 
     def next_queue(self, members: QueueSet) -> Queue | None:
@@ -75,7 +77,7 @@ class Turns:
             if queue is None or store.available(queue) <= 0 or (is_prefix and name in store.dead_letter_queues):
                 heappop(heap)
                 line.names.remove(name)
-                self._size -= 1
+                self._size -= is_prefix
                 self._await_offer(line, name)
             elif line.positions is None and rank != queue.turn:
                 heapreplace(heap, (queue.turn, name))
@@ -91,7 +93,7 @@ class Turns:
     def _enter(self, line: Line, name: str) -> None:
         if name not in line.names:
             line.names.add(name)
-            self._size += 1
+            self._size += not line.members.names
             heappush(line.heap, (line.rank_of(self._store.queues[name]), name))
 
     def _line_of(self, members: QueueSet) -> Line:
@@ -130,7 +132,7 @@ class Turns:
 
     def _discard_oldest(self) -> None:
         key, line = self._lines.popitem(last=False)
-        self._size -= LINE_OVERHEAD_NAMES + len(line.members.names) + len(line.names)
+        self._size -= LINE_OVERHEAD_NAMES + len(line.members.names or line.names)
         if isinstance(key, str):
             self._prefixes.remove(key)
         for name in line.members.names:

@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated import capacity, limiting, queries
+from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated import capacity, limiting, machine, queries
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Cancel,
@@ -17,7 +18,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Nack,
     Pop,
 )
-from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, IDLE_MS
+from mufakat_server.services.queue.replicated.limits import BUCKET_CHECK_MS, FORGET_EVERY_MS, IDLE_MS
 from tests.helpers import eventually
 
 DAY_MS = 86_400_000
@@ -47,14 +48,79 @@ def test_groups_take_turns_up_to_their_own_concurrency(queue):
     assert taken(queue, several=True) == "ab  abbb"
 
 
-def test_requeued_message_goes_ahead_of_the_later_ones_of_its_group(queue):
+def move_all(queue):
+    move_id = int(queue(Move("q", "target", 0, queue.time_ms))["move_id"])
+    queue(MoveOn((Step(move_id, 0, 250),)))
+    assert queue.machine.store.moves.get(move_id).state == "completed"
+
+
+@pytest.mark.parametrize(("concurrency", "name"), [(3, "q"), (1, "q"), (3, "target")])
+def test_requeued_message_goes_ahead_of_the_later_ones_of_its_group(queue, concurrency, name):
     queue(Configure("q", group_concurrency=3))
     fill(queue, "aaa")
     taken(queue, 1)
+    queue(Configure("q", group_concurrency=concurrency))
 
     queue(Nack(1))
+    if name == "target":
+        move_all(queue)
 
-    assert [each["msg_id"] for each in queue(Dequeue("q", 9))["messages"]] == ["1", "2", "3"]
+    assert [queue(Pop(name))["msg_id"] for _ in range(3)] == ["1", "2", "3"]
+
+
+@pytest.mark.parametrize("limit", [{"paused": True}, {"per_second": 0.001}])
+def test_move_ignores_the_limits_of_a_group(queue, limit):
+    queue(ConfigureGroup("q", "a", per_second=1))
+    fill(queue, "aaaabb")
+    queue(Pop("q"))
+    queue(ConfigureGroup("q", "a", **limit))
+
+    move_all(queue)
+
+    assert sorted(queue(Pop("target"))["item"] for _ in range(5)) == [b"a"] * 3 + [b"b"] * 2
+
+
+def test_messages_of_a_paused_group_expire(queue):
+    queue(Configure("q", message_ttl_ms=60_000))
+    queue(ConfigureGroup("q", "a", paused=True))
+    fill(queue, "aaa")
+
+    queue.advance(queue.machine.next_due_ms() + 1_024 - queue.time_ms)
+
+    assert queue.machine.store.queues["q"].counters.expired == 3
+
+
+def test_buckets_are_forgotten_after_their_rate_is_removed(queue):
+    queue(Configure("q", group_per_second=1 / 86_400))
+    fill(queue, "a")
+    queue(Pop("q"))
+
+    queue(Configure("q", group_per_second=0))
+    queue.advance(BUCKET_CHECK_MS)
+
+    assert queue.machine.used()["memory_bytes_max"] == 0
+
+
+def test_replica_that_is_restored_after_a_new_group_limit_agrees(queue, monkeypatch):
+    """More timers are due than the next entry runs."""
+    monkeypatch.setattr(machine, "DUE_BEFORE_COMMAND_MAX", 1)
+    for name in "qr":
+        queue(Configure(name, per_second=1))
+        for command in (Enqueue(name, b"1"), Enqueue(name, b"1"), Pop(name)):
+            queue(command)
+    twin = queue.restored()
+    for each in (queue, twin):
+        each.machine.limits.set((("in_flight_per_queue_max", 5),))
+    twin.machine.restore(queue.state())
+
+    assert queue(Dequeue("r"), 1_000) == twin(Dequeue("r"), 1_000)
+    assert queue.state() == twin.state()
+
+
+def test_reset_creates_no_queue(queue):
+    queue(ConfigureGroup("typo", "a", reset=True))
+
+    assert not queue.machine.store.queues
 
 
 def test_batch_of_one_group_counts_towards_its_rate(queue):

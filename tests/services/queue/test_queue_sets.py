@@ -24,7 +24,7 @@ async def put(served, *names):
 @both_kinds
 async def test_long_poll_gets_the_first_message_of_a_new_queue_and_writes_nothing_before(served, source):
     poll = asyncio.create_task(served.ok("deq", {**source, "wait": 30}))
-    await eventually(lambda: served.wait_lists.waiting_for("c:b"))
+    await eventually(lambda: served.wait_lists.waiting)
     assert served.node.proposed == 0
 
     await put(served, "other", "c:b")

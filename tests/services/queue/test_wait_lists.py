@@ -136,10 +136,10 @@ async def test_consumer_of_a_set_counts_for_each_of_its_queues(room):
     for source in (AB, AB, AC, PREFIX, "a", "d"):
         await room.join(source)
 
-    counts = {name: room.lists.waiting_for(name) for name in ("a", "b", "c", "a:new", "a:failed", "e")}
+    counts, _ = room.lists.waiting_for(("a", "b", "c", "a:new", "a:failed", "e"))
 
     assert counts == {"a": 5, "b": 2, "c": 1, "a:new": 1, "a:failed": 0, "e": 0}
-    assert room.lists.waiting_for_others(["a", "b"]) == 3
+    assert room.lists.waiting_for(["a", "b"])[1] == 3
 
 
 @pytest.mark.parametrize(("limit", "value"), [("WAITING_MAX", 2), ("LISTED_NAMES_MAX", 3)])

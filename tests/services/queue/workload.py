@@ -195,14 +195,14 @@ class Workload:
         for sweep_id in [*ledger.store.sweeps.running]:
             self._apply(ContinueSweep(sweep_id))
         ledger.expect(not ledger.store.sweeps.running, "sweeps end", ledger.store.sweeps.running)
-        if "limits" in self._features:
-            self._remove_limits()
         self._wait(max(DELAYS_MS))
         for _ in range(len(ledger.present) + 1):
             for move in [*ledger.store.moves.running()]:
                 self._apply(MoveOn((Step(move.id, move.moved, 250),)))
         running = [*ledger.store.moves.running()]
         ledger.expect(not running, "moves end", running)
+        if "limits" in self._features:
+            self._remove_limits()
         for queue in QUEUES:
             self._apply(commands.Dequeue(queue, 1_000, several=True))
             while ids := self._in_flight():

@@ -117,13 +117,16 @@ async def job_of_a_group(clients, size):
     await clients.ask("queue.push", queue="jobs", payload=1, group=clients.new_name())
 
 
-async def add_limited_group(clients, number):
-    """The groups are at their concurrency, at their rate or paused, and each has another message."""
-    limits = ({"concurrency": 1}, {"per_second": 1 / HOUR}, {"paused": True})[number % 3]
-    await clients.ask("queue.config", queue="jobs", group_concurrency=3, group_per_second=1_000)
-    await clients.ask("queue.config", queue="jobs", group=named(number), **limits)
-    await add_message_group(clients, number)
-    await clients.start("queue.deq", queue="jobs", visibility=HOUR, max=10)
+async def add_limited_groups(clients, number):
+    """Adds 50 groups at once. Each reaches its limit, and has a further message. Half of them are at their rate."""
+    if number % 50:
+        return
+    await clients.ask("queue.config", queue="jobs", group_concurrency=2, group_per_second=1 / HOUR, group_burst=2)
+    await clients.ask("queue.config", queue="jobs", group="free", per_second=1_000)
+    messages = [{"payload": 1, "group": named(number + each)} for each in range(50)] * 3
+    await clients.ask("queue.enq_batch", queue="jobs", messages=messages)
+    taken = await clients.ask("queue.deq", queue="jobs", visibility=HOUR, max=100)
+    await clients.ask("queue.ack_batch", messages=[each["msg_id"] for each in taken["messages"][:25]])
 
 
 async def job_of_a_free_group(clients, size):
@@ -255,7 +258,7 @@ DIMENSIONS = (
     Dimension("HTTP long polls", "queue", add_long_poll, job),
     Dimension("SQS long polls", "queue", add_sqs_poll, job, idle_seconds=4),
     Dimension("message groups", "queue", add_message_group, job_of_a_group),
-    Dimension("limited message groups", "queue", add_limited_group, job_of_a_free_group),
+    Dimension("limited message groups", "queue", add_limited_groups, job_of_a_free_group),
     Dimension("schedules", "queue", add_schedule, change_schedule),
     Dimension("held locks", "lock", add_hold, lock_and_release),
     Dimension("lock waiters", "lock", add_waiter, lock_and_release),
