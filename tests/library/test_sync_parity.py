@@ -16,8 +16,10 @@ WITH_ASYNCIO = {
     "Client": {"calls", "new_calls", "see_through", "wait_requests"},
     "Lock": {"for_leading"},
     "Held": {"guard", "on_closed", "on_lost"},
-    "Message": {"end_by", "end_through", "fail", "on_entered", "on_lost", "renew", "renew_through"},
-}
+    "Message": {
+        "end_by", "end_through", "fail", "on_entered", "on_lost", "reason_to_reject", "renew", "renew_through",
+    },
+}  # fmt: skip
 
 SHARED = ("Client", "Lock", "Held", "Queue", "Queues", "Message", "DeadLetters", "Cache")
 

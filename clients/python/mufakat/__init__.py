@@ -25,10 +25,11 @@ from .errors import (
     Unavailable,
     VersionMismatch,
 )
+from .holds import Hold
 from .locks import Held, Leadership, Lock, LockHolder
 from .messages import Draft, Message
 from .moves import Move
-from .queue_admin import DeadLetter, DeadLetters
+from .queue_admin import DeadLetter, DeadLetters, GroupLimits
 from .queues import Queue, Queues
 from .schedules import Schedule
 from .workers import Worker
@@ -44,7 +45,9 @@ __all__ = [
     "Deadlock",
     "Draft",
     "Fenced",
+    "GroupLimits",
     "Held",
+    "Hold",
     "Leadership",
     "Lock",
     "LockHolder",

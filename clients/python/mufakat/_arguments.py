@@ -89,6 +89,23 @@ def concurrency_of(value: int) -> int:
     return value
 
 
+def check_limit(value: object, name: str) -> None:
+    """Validates a concurrency, a rate or a burst. The cluster checks the largest values."""
+    is_rate = name.endswith("per_second")
+    if isinstance(value, bool) or not isinstance(value, int | float) or (isinstance(value, float) and not is_rate):
+        kind = "a number, such as 100 / 60 for 100 per minute" if is_rate else "an integer"
+        raise TypeError(f"`{name}` is {value!r}, but must be {kind}.")
+    if not 0 <= value < inf:
+        zero = "restores the default" if name.endswith("burst") else "means no limit"
+        raise ValueError(f"`{name}` is {value}, but must be finite and not negative; 0 {zero}.")
+
+
+def group_of(value: object, name: str = "group") -> str:
+    if not (group := text(value, name)):
+        raise ValueError(f"`{name}` is empty, but must be the name of a message group.")
+    return group
+
+
 def normal_address(address: str) -> str:
     """Normalizes `a:8000` or `http://a:8000/` to `http://a:8000`. Raises `ValueError` for an invalid address."""
     text = address.strip().rstrip("/")

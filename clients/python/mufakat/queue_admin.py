@@ -1,22 +1,30 @@
-"""The administration of a queue: its settings, statistics and dead letters, purge and delete."""
+"""The administration of a queue: its settings, limits, statistics and dead letters, purge and delete."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
-from ._arguments import several
+from ._arguments import check_limit, group_of, several
 from ._client_base import ClientBase
+from ._connection.unsupported import ask_if_supported, unsupported
 from ._sweeps import Progress, sweep
 from .errors import Refused
 
 #: Maximum page size of `queue.peek`.
 PAGE_MAX = 100
+#: Maximum page size of `queue.exceptions`.
+EXCEPTIONS_PAGE_MAX = 1_000
 #: The node counts the messages that these settings remove. That can take longer than an ordinary request.
 RETENTION_SETTINGS = frozenset({"message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"})
 COUNTING_SECONDS = 15.0
+#: The delivery limits. Older nodes do not support them.
+LIMIT_SETTINGS = frozenset({
+    "concurrency", "per_second", "burst", "group_concurrency", "group_per_second", "group_burst",
+})  # fmt: skip
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -39,6 +47,27 @@ class DeadLetter:
     reason: str | None = None
     consumer: str | None = None
     headers: Mapping[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class GroupLimits:
+    """The exception or the hold of one message group. A limit of None follows the setting of the queue.
+
+    Attributes:
+        held_for: the remaining seconds of a hold, or None.
+    """
+
+    group: str
+    concurrency: int | None = None
+    per_second: float | None = None
+    burst: int | None = None
+    paused: bool = False
+    held_for: float | None = None
+
+
+def _group_limits(row: Mapping[str, Any]) -> GroupLimits:
+    limits = row["concurrency"], row["per_second"], row["burst"]
+    return GroupLimits(row["group"], *limits, row["paused"], row["held_for_s"])
 
 
 def _dead_letter(fields: Mapping[str, Any]) -> DeadLetter:
@@ -108,12 +137,71 @@ class Administering:
         """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`.
 
         A lower TTL or dead-letter limit also applies to existing messages. A warning in the log counts them.
+
+        `concurrency`, `per_second` and `burst` limit the deliveries to all workers together. `group_concurrency`,
+        `group_per_second` and `group_burst` do so for each message group. `paused=False` also ends a hold.
+
+        Raises:
+            Refused: a setting is invalid, or some nodes do not support it (`reason` is `unsupported`).
         """
+        for name, value in settings.items():
+            if name in LIMIT_SETTINGS and value is not None:
+                check_limit(value, name)
         wait = COUNTING_SECONDS if RETENTION_SETTINGS & settings.keys() else 0.0
-        answer = await self.client.calls.ask("queue.config", {"queue": self.name, **settings}, wait=wait)
+        ask, body = partial(self.client.calls.ask, wait=wait), {"queue": self.name, **settings}
+        # An older node names the first field that it does not know.
+        new = next((name for name in settings if name in LIMIT_SETTINGS or name == "group"), None)
+        answer = await (
+            ask("queue.config", body) if new is None else ask_if_supported(ask, "queue.config", body, new)
+        )
         if "removes" in answer:
             verb = "would remove" if settings.get("dry_run") else "remove"
             logger.warning("queue %r: the settings %s existing messages: %s", self.name, verb, answer["removes"])
+
+    async def configure_group(
+        self,
+        group: str,
+        *,
+        concurrency: int | None = None,
+        per_second: float | None = None,
+        burst: int | None = None,
+        paused: bool | None = None,
+    ) -> None:
+        """Sets an *exception*: limits for one message group, instead of the queue's `group_` settings.
+
+        None changes nothing, and a `concurrency` or `per_second` of 0 means no limit. `paused=False` also ends a
+        hold of the group. Raises the same errors as `configure`.
+        """
+        given = {"concurrency": concurrency, "per_second": per_second, "burst": burst, "paused": paused}
+        if not (settings := {name: value for name, value in given.items() if value is not None}):
+            raise ValueError("Pass `concurrency`, `per_second`, `burst` or `paused`; or call `reset_group`.")
+        if not isinstance(paused, bool | None):
+            raise TypeError(f"`paused` is {paused!r}, but must be True or False.")
+        await self.configure(group=group_of(group), **settings)
+
+    async def reset_group(self, group: str) -> None:
+        """Removes the exception and the hold of a message group. Raises the same errors as `configure`."""
+        await self.configure(group=group_of(group), reset=True)
+
+    async def exceptions(self) -> list[GroupLimits]:
+        """Returns the message groups that have an exception or a hold, sorted by name.
+
+        Raises:
+            Refused: the node is too old (`reason` is `unsupported`).
+        """
+        found: list[GroupLimits] = []
+        body: dict[str, Any] = {"queue": self.name, "limit": EXCEPTIONS_PAGE_MAX}
+        while True:
+            try:
+                page = await self.client.calls.ask("queue.exceptions", body, changes=False)
+            except Refused as error:
+                if error.reason == "no_such_route":
+                    raise unsupported("exceptions") from error
+                raise
+            found += map(_group_limits, page["exceptions"])
+            if page["next"] is None:
+                return found
+            body["after"] = page["next"]
 
     async def purge(self, state: str | None = None, *, progress: Progress | None = None) -> int:
         """Removes messages and returns their number. With access tokens, this requires the role `admin`.

@@ -58,7 +58,8 @@ class Receiving:
         Args:
             type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
             concurrency: the maximum number of messages that are received but not yet acked, nacked or rejected. To
-                process them concurrently, start a task for each message or use `worker`.
+                process them concurrently, start a task for each message or use `worker`. Otherwise they wait in
+                this client, and can start faster than the queue's `per_second`.
         """
         return self._consume(type, concurrency_of(concurrency))
 
@@ -191,7 +192,7 @@ class Queue(Receiving, Administering, Scheduling, Moving):
                 the past, the message is delivered immediately and a warning is logged.
             priority: 0 to 9. Higher priorities are delivered first.
             ttl: seconds until the message expires, including the `delay`.
-            group: the message group. Messages of one message group are delivered in order, one at a time.
+            group: the message group. Its messages are delivered in order, by default one at a time.
             dedup_id: a deduplication id. While it is in use, no other message with this id is enqueued.
             dedup: how long the `dedup_id` is in use: `until_done`, or `window` for the queue's `dedup_window`.
             headers: metadata, which the consumer gets as `Message.headers`.
@@ -331,8 +332,8 @@ class Worker(Generic[Arguments]):
     """Calls a function with the payload of each message. `Queue.worker` or `Queues.worker` creates it.
 
     A message is acknowledged when the function returns. If the function raises, the message is redelivered after a
-    delay, or becomes a dead letter after the last attempt. A function without `async` runs in a thread. Calling the
-    worker object calls the function directly.
+    delay, or becomes a dead letter after the last attempt. Raising `Hold` also delays other messages. A function
+    without `async` runs in a thread. Calling the worker object calls the function directly.
     """
 
     def __init__(

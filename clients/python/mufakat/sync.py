@@ -39,10 +39,12 @@ from .caches import Change as Change
 from .caches import Versioned as Versioned
 from .errors import LockLost as LockLost
 from .errors import Unavailable
+from .holds import Hold as Hold
 from .locks import LockHolder as LockHolder
 from .messages import RETRY
 from .messages import Draft as Draft
 from .queue_admin import DeadLetter as DeadLetter
+from .queue_admin import GroupLimits as GroupLimits
 from .queues import Dedup as Dedup
 from .queues import Worker as Worker
 

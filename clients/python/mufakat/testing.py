@@ -258,7 +258,10 @@ class Cluster:
     # Status of the nodes
 
     def _is_ready(self, node: str) -> bool:
-        return self._status(node).get("not_ready") == {}
+        status = self._status(node)
+        # A new cluster rejects newer features, such as delivery limits, until it has raised its log version.
+        is_raised = all(each.get("version") == each.get("known") for each in status.get("groups", {}).values())
+        return status.get("not_ready") == {} and is_raised
 
     def _wait(self, condition: Callable[[], Found], what: str) -> Found:
         """Polls `condition` until its result is truthy, and returns that result."""

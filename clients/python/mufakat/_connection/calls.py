@@ -152,6 +152,7 @@ class Calls:
         *,
         key: str | None = None,
         ready: Callable[[], Awaitable[object]] | None = None,
+        final: Container[str] = (),
     ) -> dict[str, Any]:
         """Retries a call without a time limit. Returns the response, or an empty dict if the client closes.
 
@@ -160,6 +161,7 @@ class Calls:
 
         Args:
             ready: awaited before each attempt.
+            final: error details that are not retried.
 
         Raises:
             MufakatError: the cluster rejected the request.
@@ -169,8 +171,10 @@ class Calls:
             if ready is not None:
                 await ready()
             try:
-                return await self.ask(operation, body, key=key)
-            except (Unavailable, Overloaded, OutcomeUnknown):
+                return await self.ask(operation, body, key=key, final=final)
+            except (Unavailable, Overloaded, OutcomeUnknown) as error:
+                if error.detail in final:
+                    raise
                 await asyncio.sleep(RETRY_PAUSE_SECONDS)
         return {}
 

@@ -71,7 +71,7 @@ GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
     "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
-    "cache.slowlog", "lock.watch", "admin.payload_check", "queue.activity",
+    "cache.slowlog", "lock.watch", "admin.payload_check", "queue.activity", "queue.exceptions",
 })  # fmt: skip
 
 _POLLS_ADVICE = "allow WebSockets, or raise the limit of open files"

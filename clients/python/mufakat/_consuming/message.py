@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
@@ -13,10 +13,12 @@ from typing import Any, Generic, Protocol, TypeVar
 from .._arguments import seconds, several, text
 from .._client_base import ClientBase
 from .._connection.calls import Calls
+from .._connection.unsupported import Ask, ask_if_supported
 from .._isolation import Isolation
 from .._tasks import Body, is_failure
 from ..backoff import Backoff
 from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
+from ..holds import Hold, Scope, hold_seconds, scope_of
 
 #: Leaving a `with` block waits at most this long for the ack or nack. A slower request continues in the background.
 END_SECONDS = 2.0
@@ -32,6 +34,8 @@ REASON_MAX = 1_000
 #: The start of a shortened traceback gets this many characters, even if the exception has a long message.
 _TRACEBACK_START_MIN = 200
 _OMITTED_FRAMES = "\n  ...\n"
+#: The start of the stored reason after a `Hold` in the last attempt.
+_HELD_LAST = "Hold in the last attempt: "
 
 Payload = TypeVar("Payload")
 
@@ -146,10 +150,22 @@ class Message(Generic[Payload]):
         drafts = [draft.body for draft in several(then, "then")]
         return await self._end("queue.ack", {"then": drafts} if drafts else {})
 
-    async def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
+    async def nack(self, delay: float = 0.0, *, reason: str | None = None, hold: Scope | None = None) -> bool:
         """Requeues the message for redelivery after `delay` seconds. With 0, the queue's `retry_delay` applies.
-        `reason` is stored for operators."""
-        return await self._end("queue.nack", {"delay": seconds(delay, "delay"), **_reason_field(reason)})
+
+        Args:
+            reason: stored for operators.
+            hold: `group` or `queue`. No message of this message's group or queue is delivered during the `delay`.
+
+        Raises:
+            Refused: the message has no group to hold, or some nodes do not support `hold`. The message was still
+                requeued with its `delay`.
+        """
+        if hold is None:
+            fields: dict[str, Any] = {"delay": seconds(delay, "delay")}
+        else:
+            fields = {"hold": scope_of(hold, "hold"), "delay": hold_seconds(delay, "delay")}
+        return await self._end("queue.nack", {**fields, **_reason_field(reason)})
 
     async def give_back(self) -> bool:
         """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
@@ -182,11 +198,14 @@ class Message(Generic[Payload]):
 
     async def end_by(self, error: BaseException | None) -> None:
         """Settles the message according to the error that ended its handler. None means success."""
+        end: Coroutine[Any, Any, object]
         if error is None:
             # A plain ack would lose the follow-up messages that the handler could not send.
             obstacle = self._settling and self._settling.obstacle
             self.has_succeeded = not obstacle
             end = self.fail(obstacle) if obstacle else self.ack()
+        elif isinstance(error, Hold):
+            end = self._hold(error)
         elif self.is_interrupted:
             end = self.give_back()
         elif is_failure(error):
@@ -203,6 +222,27 @@ class Message(Generic[Payload]):
             return await self.reject(reason=reason)
         self.retry_delay = 0.0 if retry is None else retry.delay(self.delivery)
         return await self.nack(self.retry_delay, reason=reason)
+
+    async def _hold(self, hold: Hold) -> None:
+        # Only a nack can hold. So after the last attempt, the next worker rejects the message (`reason_to_reject`).
+        retry = self._consumer.retry
+        is_last = retry is not None and retry.is_last(self.delivery)
+        try:
+            await self.nack(
+                hold.seconds, reason=f"{_HELD_LAST}{hold}" if is_last else reason_of(hold), hold=hold.scope
+            )
+        except Refused as error:
+            logger.warning("%r cannot hold its %s: %s", self, hold.scope, error)
+
+    async def reason_to_reject(self) -> str | None:
+        """Returns the stored reason if an earlier delivery was the last attempt, and ended with a `Hold`.
+
+        The delivery count alone does not show that, because a delivery can be lost in transit.
+        """
+        body = {"queue": self.queue, "msg_id": self.id}
+        page = await self._consumer.client.calls.ask("queue.peek", body, changes=False)
+        reasons = (each.get("failed", {}).get("reason") for each in page["messages"])
+        return next((reason for reason in reasons if reason and reason.startswith(_HELD_LAST)), None)
 
     def __del__(self) -> None:
         if self.is_held:
@@ -228,7 +268,8 @@ class Message(Generic[Payload]):
             return False
         settling = self._settling = Settling(operation, then)
         # The message stays unsettled if its follow-up messages are rejected, so hold it until the response arrives.
-        if not then:
+        # A `hold` must also take effect first. Otherwise the new credit would fetch a message that it should stop.
+        if not then and "hold" not in more:
             self._release()
         body = {"msg_id": self.id, "receipt": self._receipt, **more}
         client = self._consumer.client
@@ -338,10 +379,24 @@ def _shortened(reason: str) -> str:
     return (start + end)[:REASON_MAX]
 
 
-async def _ask_compatibly(
-    ask: Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]], operation: str, body: Mapping[str, Any]
-) -> dict[str, Any]:
+async def _nack_with_hold(ask: Ask, body: Mapping[str, Any]) -> dict[str, Any]:
+    """If the cluster rejects the hold, the message is still in flight. So this requeues it before it raises."""
+    try:
+        return await ask_if_supported(ask, "queue.nack", body, "hold")
+    except Refused as error:
+        if error.reason not in ("bad_request", "unsupported"):
+            raise
+        answer = await _ask_compatibly(ask, "queue.nack", {name: body[name] for name in body if name != "hold"})
+        if not answer.get("ok"):
+            return answer
+        detail = f"{error} The message was requeued with its delay, but nothing else waits."
+        raise Refused(detail, reason=error.reason) from None
+
+
+async def _ask_compatibly(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
     """Sends a request. If an older node rejects it, sends it again without `LATER_FIELDS`."""
+    if "hold" in body:
+        return await _nack_with_hold(ask, body)
     try:
         return await ask(operation, body)
     except Refused as error:

@@ -18,6 +18,7 @@ from typing import Any
 
 from .._connection.link import Answer, Events, NodeLost, OnLate
 from .._connection.subscription import UNSUPPORTED_SECONDS
+from .._connection.unsupported import NOT_UPGRADED, UNKNOWN_FIELD
 from .._values import BATCH_MAX
 from ..backoff import BETWEEN_CALLS, Backoff
 from ..errors import MufakatError, Overloaded, Refused, Unavailable, error_of
@@ -29,10 +30,8 @@ PERIODS = Backoff(first=1.0, factor=2.0, longest=30.0)
 SHORT_POLL_SECONDS = 0.1
 #: Maximum number of concurrent polls while other queues wait for their turn. It limits the load of an idle consumer.
 SHORT_POLLS_MAX = 100
-#: The response of a newer node whose group still has older members.
-NOT_UPGRADED = "Some nodes of the group do not support this request yet; upgrade all of them first."
 #: The start of an older node's response.
-UNKNOWN_FIELDS = tuple(f"There is no field `{name}`" for name in ("queues", "prefix", "strict"))
+UNKNOWN_FIELDS = tuple(f"{UNKNOWN_FIELD} `{name}`" for name in ("queues", "prefix", "strict"))
 
 Deliveries = Sequence[Mapping[str, Any]]
 #: Sends `queue.deq`. The arguments are the fields that name the queues, `max`, `wait`, and `final` of `Calls.ask`.

@@ -14,9 +14,10 @@ from .._arguments import key_of, several
 from .._sweeps import Progress
 from .._threads import Portal
 from ..backoff import Backoff
+from ..holds import Scope
 from ..messages import RETRY, Draft, Payload
 from ..moves import Move
-from ..queue_admin import DeadLetter
+from ..queue_admin import DeadLetter, GroupLimits
 from ..queues import Dedup, Worker
 from ..schedules import Missed, Schedule
 from .calls import BlockingCalls
@@ -55,9 +56,9 @@ class Message(Generic[Payload]):
         """Acknowledges the message, and sends the messages in `then` atomically; see `mufakat.Message.ack`."""
         return self._portal.run(self._message.ack(then=then))
 
-    def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
-        """Requeues the message for redelivery after `delay` seconds. `reason` is stored for operators."""
-        return self._portal.run(self._message.nack(delay, reason=reason))
+    def nack(self, delay: float = 0.0, *, reason: str | None = None, hold: Scope | None = None) -> bool:
+        """Requeues the message for redelivery after `delay` seconds; see `mufakat.Message.nack`."""
+        return self._portal.run(self._message.nack(delay, reason=reason, hold=hold))
 
     def give_back(self) -> bool:
         """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
@@ -252,6 +253,30 @@ class Queue(Receiving):
     def configure(self, **settings: Any) -> None:
         """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`."""
         self._portal.run(self._queue.configure(**settings))
+
+    def configure_group(
+        self,
+        group: str,
+        *,
+        concurrency: int | None = None,
+        per_second: float | None = None,
+        burst: int | None = None,
+        paused: bool | None = None,
+    ) -> None:
+        """Sets limits for one message group, instead of the queue's `group_` settings. None changes nothing."""
+        self._portal.run(
+            self._queue.configure_group(
+                group, concurrency=concurrency, per_second=per_second, burst=burst, paused=paused
+            )
+        )
+
+    def reset_group(self, group: str) -> None:
+        """Removes the exception and the hold of a message group."""
+        self._portal.run(self._queue.reset_group(group))
+
+    def exceptions(self) -> list[GroupLimits]:
+        """Returns the message groups that have an exception or a hold, sorted by name."""
+        return self._portal.run(self._queue.exceptions())
 
     def purge(self, state: str | None = None, *, progress: Progress | None = None) -> int:
         """Removes the messages in `state`, or all that are not in flight. Returns their number."""

@@ -23,6 +23,7 @@ from .._handler import Handler
 from .._tasks import is_failure
 from .._threads import Threads
 from ..errors import MufakatError
+from ..holds import Hold
 from ..messages import END_SECONDS, Consumer, Message
 from . import sigterm
 from .jobs import Jobs
@@ -161,6 +162,10 @@ class Run:
             async with message:
                 marks = is_last and (message.is_suspect or isolation.is_alone(message))
                 try:
+                    if handler.retry is not None and handler.retry.is_last(message.delivery - 1):
+                        await self._reject_if_exhausted(message)
+                        if message.has_ended:
+                            return
                     await isolation.last_attempt.before_start(message, marks=marks)
                     await self._watch.before_start(message)
                 except asyncio.CancelledError:
@@ -173,6 +178,13 @@ class Run:
         finally:
             isolation.last_attempt.after_end(message)
 
+    async def _reject_if_exhausted(self, message: Message[Any]) -> None:
+        # If the reason cannot be read, the message runs once more. That is safer than a dead letter that never ran.
+        with suppress(MufakatError):
+            if reason := await message.reason_to_reject():
+                logger.warning("%r has no attempt left after a hold, and becomes a dead letter", message)
+                await message.reject(reason=reason)
+
     async def _attempt(self, handler: Handler, message: Message[Any], threads: Threads, *, is_last: bool) -> None:
         _current.set(message)
         try:
@@ -183,7 +195,10 @@ class Run:
             if isinstance(error, SystemExit):
                 self._exit = self._exit or error
                 self._stop()
-            logger.exception("%s failed on %r%s", handler.name, message, " for the last time" * is_last)
+            if isinstance(error, Hold):
+                logger.info("%s holds on %r: %s", handler.name, message, error)
+            else:
+                logger.exception("%s failed on %r%s", handler.name, message, " for the last time" * is_last)
             await message.end_by(error)
             if message.state_after_nack == "dead":
                 logger.warning("%r has reached the queue's `max_deliveries`, and is now a dead letter", message)
