@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
+from ._arguments import group_of
 from ._client_base import ClientBase
 from ._consuming.source import Source
 from .errors import MufakatError
@@ -15,6 +16,8 @@ from .messages import Message, reason_of
 
 #: Delay before a retry after a temporary error.
 PAUSE_SECONDS = 1.0
+#: The header or label with the message group of a task. Celery's own `group` is the id of a set of tasks.
+GROUP_LABEL = "mufakat_group"
 
 Decoded = TypeVar("Decoded")
 
@@ -37,6 +40,18 @@ def as_bytes(value: Any) -> bytes:
         case {"base64": str(encoded)}:
             return b64decode(encoded)
     raise ValueError(f"expected a string, but got {type(value).__name__}")
+
+
+def group_in(labels: Mapping[str, Any]) -> str | None:
+    """Returns the message group in the headers or labels of a task. Raises `TypeError` or `ValueError`."""
+    value = labels.get(GROUP_LABEL)
+    if isinstance(value, bool) or not isinstance(value, str | int | None):
+        raise not_a_group(value)
+    return None if value is None else group_of(str(value), GROUP_LABEL)
+
+
+def not_a_group(value: object) -> TypeError:
+    return TypeError(f"`{GROUP_LABEL}` is {value}, but must be a string or an integer.")
 
 
 def undecodable(error: BaseException) -> str:

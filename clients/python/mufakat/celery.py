@@ -9,7 +9,7 @@ cluster. The bindings of exchanges are shared by all programs. *Transient* messa
 do not use queues, and are stored in the cluster's cache instead.
 
 Tasks wait in the cluster, not in a worker. A task with an `eta` is delivered when it is due, and a worker never
-holds more messages than Celery's prefetch limit.
+holds more messages than Celery's prefetch limit. The header `mufakat_group` sets the message group of a task.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from kombu.transport import TRANSPORT_ALIASES, virtual
 import mufakat
 
 from . import sync
-from ._adapters import acknowledge
+from ._adapters import acknowledge, group_in
 from ._celery.address import client_of, with_token, without_token
 from ._celery.prefetch import Prefetcher, Waker, take_one
 from ._celery.routing import Declarations, RoutingChannel
@@ -246,7 +246,7 @@ class Channel(RoutingChannel):
         return transport.tagged(taken)
 
     def _put(self, queue: str, message: Mapping[str, Any], *, is_exclusive: bool = False, **options: Any) -> None:
-        properties = message["properties"]
+        properties, group = message["properties"], group_in(message["headers"])
         eta = _eta(message)
         delay = 0.0 if eta is None else max((eta - datetime.now(UTC)).total_seconds(), 0.0)
         ttl = int(properties["expiration"]) / 1000 if properties.get("expiration") else None
@@ -271,6 +271,7 @@ class Channel(RoutingChannel):
             delay=0.0 if has_date else min(delay, TASK_SECONDS_MAX),
             at=eta if has_date else None,
             priority=self._get_message_priority(message),
+            group=group,
             ttl=ttl if ttl is not None and ttl <= TASK_SECONDS_MAX else None,
         )
 

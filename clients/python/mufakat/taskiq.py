@@ -37,8 +37,9 @@ from taskiq import (
     TaskiqScheduler,
 )
 from taskiq.depends.progress_tracker import TaskProgress
+from taskiq.labels import LabelType
 
-from ._adapters import as_bytes, as_value, decoded, pause_after, retry_unknown
+from ._adapters import GROUP_LABEL, as_bytes, as_value, decoded, group_in, not_a_group, pause_after, retry_unknown
 from ._encoding import NotFinite, check_finite
 from ._taskiq.deliveries import Deliveries, give_back
 from ._taskiq.occurrences import Occurrence, Occurrences
@@ -63,7 +64,8 @@ _sending: ContextVar[Occurrence | None] = ContextVar("sending", default=None)
 class MufakatBroker(AsyncBroker):
     """A taskiq broker that redelivers the tasks of failed workers.
 
-    These task labels are supported: `delay` (seconds), `priority` (0 to 9, higher first) and `queue_name`.
+    These task labels are supported: `delay` (seconds), `priority` (0 to 9, higher first), `queue_name` and
+    `mufakat_group` (the message group).
 
     Args:
         addresses: node addresses, as a list or comma-separated.
@@ -71,7 +73,8 @@ class MufakatBroker(AsyncBroker):
         visibility: seconds after which a task is redelivered if its worker dies. The timeout is extended
             automatically while the worker is alive. With None, the queue's setting applies.
         prefetch: the number of tasks that a worker process requests at once. With 1, no task waits in a busy worker
-            while another worker is idle. Higher values speed up short tasks.
+            while another worker is idle. Higher values speed up short tasks, but these can then start faster than
+            the queue's `per_second`.
         token: the access token, if the cluster requires one.
     """
 
@@ -97,13 +100,21 @@ class MufakatBroker(AsyncBroker):
         queue = self._client.queue(labels["queue_name"]) if "queue_name" in labels else self._queue
         payload = as_value(message.message)
         delay, priority = float(labels.get("delay", 0)), int(labels.get("priority", 0))
-        occurrence = _sending.get()
+        group, occurrence = self._group_of(message), _sending.get()
         if occurrence is None or not occurrence.is_sent_by(message):
             # The task id is not used as the idempotency key, because taskiq retries a failed task with the same id.
-            await queue.send(payload, delay=delay, priority=priority)
+            await queue.send(payload, delay=delay, priority=priority, group=group)
         else:
-            draft = queue.draft(payload, delay=delay, priority=priority)
+            draft = queue.draft(payload, delay=delay, priority=priority, group=group)
             await send_once(self._client, draft, occurrence.id, occurrence.spread_seconds)
+
+    def _group_of(self, message: BrokerMessage) -> str | None:
+        if GROUP_LABEL in message.labels:
+            # taskiq has converted the label to text. All tasks with None would share the group "None".
+            kind = (self.formatter.loads(message.message).labels_types or {}).get(GROUP_LABEL, LabelType.STR)
+            if kind not in (LabelType.STR, LabelType.INT):
+                raise not_a_group(message.labels[GROUP_LABEL])
+        return group_in(message.labels)
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Yields tasks as the worker requests them. Keeps retrying while no node is reachable.
