@@ -23,6 +23,7 @@ from ._connection.ca_file import ca_file_of
 from ._connection.calls import Calls
 from ._connection.link import OnLost, ParseFloat
 from ._connection.nodes import Nodes
+from ._handler import Handler
 from ._hold_checks import HoldChecker
 from ._isolation import Isolation
 from ._lock_renewals import Renewer
@@ -73,8 +74,8 @@ class ClientBase:
         self._headers = {} if token_of(token) is None else {"Authorization": f"Bearer {token}"}
         self._timeout = seconds(timeout, "timeout", above=True)
         self.refused_values: RejectedKeys = RejectedKeys()
-        #: The `Handler` of each worker that `Client.run` starts. An import of that type would create a cycle.
-        self.workers: list[Any] = []
+        #: The workers that `Client.run` starts.
+        self.workers: list[Handler] = []
         self._begin()
         _clients.add(self)
 

@@ -12,7 +12,7 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any, Protocol
 
 from ._connection.calls import Calls
-from ._consuming.source import Source
+from ._source import Source
 from ._threads import Threads
 from .backoff import Backoff
 

@@ -136,6 +136,7 @@ class Receiving:
         retry = self._retry if retry is RETRY else _retry_of(retry)
 
         def make(function: Callable[Arguments, Any]) -> Worker[Arguments]:
+            assert isinstance(self, Queue | Queues), "`Receiving` has no other subclass"
             worker = Worker(self, function, type, retry, concurrency)
             self.client.workers.append(worker._handler)
             return worker
@@ -337,10 +338,15 @@ class Worker(Generic[Arguments]):
     """
 
     def __init__(
-        self, queue: Receiving, function: Callable[Arguments, Any], type: Any, retry: Backoff | None, concurrency: int
+        self,
+        queue: Queue | Queues,
+        function: Callable[Arguments, Any],
+        type: Any,
+        retry: Backoff | None,
+        concurrency: int,
     ) -> None:
         #: The `Queue` or `Queues` that has created this worker.
-        self.queue: Any = queue
+        self.queue: Queue | Queues = queue
         self.__name__: str = getattr(function, "__name__", "worker")
         self.__doc__ = function.__doc__
         self._handler = Handler(self.__name__, function, queue._source, queue._visibility, type, retry, concurrency)

@@ -1,0 +1,40 @@
+"""The queues that a consumer receives from: one queue, a list of queues, or all queues with a prefix."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+#: A description of a list shows this many names.
+SHOWN_NAMES_MAX = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """Has either `names` or a `prefix`. `source_of` validates the arguments of a program."""
+
+    names: tuple[str, ...] = ()
+    prefix: str = ""
+    #: True if an earlier name goes first. Otherwise the queues take turns.
+    strict: bool = False
+
+    def __str__(self) -> str:
+        if self.prefix:
+            return f"the queues with the prefix {self.prefix!r}"
+        shown = ", ".join(map(repr, self.names[:SHOWN_NAMES_MAX]))
+        others = len(self.names) - SHOWN_NAMES_MAX
+        return f"{shown} and {others:,} more" if others > 0 else shown
+
+    @property
+    def is_single(self) -> bool:
+        """True if the requests name one queue, which nodes of every release understand."""
+        return len(self.names) == 1 and not self.strict
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        """The fields for `queue.deq` and `queue.consume`."""
+        if self.prefix:
+            return {"prefix": self.prefix}
+        if self.is_single:
+            return {"queue": self.names[0]}
+        return {"queues": self.names, "strict": True} if self.strict else {"queues": self.names}
