@@ -23,7 +23,7 @@ ROW |= {"oldest_age_s": 1_000, "exceptions": 0, "settings": {"paused": False, "g
 @pytest.fixture
 def queue(cli, key):
     """Runs a `queue` command, in which Q is this test's queue."""
-    return lambda line: cli("queue", *line.replace("Q", key).split())
+    return lambda line: cli("queue", *(word.replace("Q", key) for word in line.split()))
 
 
 @pytest.fixture
@@ -65,6 +65,8 @@ def test_mistakes_are_usage_errors(queue):
         "set Q --group a group=b burst=1": "different message groups",
         "set Q --group a group_burst=1": "cannot be combined with `group`",
         "set Q per_second=5/w": "is not a rate",
+        "run --hold queue Q -- true": "--hold needs a --delay",
+        "run --delay 5 Q -- true": "--delay needs --hold",
         "nack 1 --hold group": "--hold needs a --delay",
         "nack 1 --hold group --dead": "--dead and --hold cannot be combined",
     }.items():
@@ -144,6 +146,28 @@ def test_idle_worker_does_not_wait_for_a_paused_group(queue):
     result = queue("run --idle 0 Q -- true")
 
     assert result.exit_code == 3 and "a pause of a message group" in result.stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("code", "scope", "told", "is_held"),
+    [
+        (75, "queue", "hold on the queue", True),
+        (75, "group", "cannot hold its group", False),
+        (1, "queue", "", False),
+    ],
+)
+def test_only_exit_code_75_asks_for_a_hold(queue, exits, code, scope, told, is_held):
+    for _ in range(2):
+        queue("send Q x")
+    queue("set Q retry_delay=300")
+    exits.append(code)
+
+    result = queue(f"run --idle 0 --follow-queue --hold {scope} --delay 600 Q -- true")
+
+    stats = json.loads(queue("stats Q --json").stdout)
+    assert (result.exit_code, stats["delayed"], stats["ready"]) == ((3, 1, 1) if is_held else (1, 1, 0))
+    assert told in result.stderr
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ from ..connection import Cluster, with_cluster_and_json
 from ..errors import BadUsage, CommandFailed, Conflict, NotFound
 from ..output import confirm, note, visible, warn
 from ..values import value_of
-from .limits import RATES, rate_of
+from .limits import RATES, ask_with_limits, rate_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")
 #: The settings that can remove existing messages.
@@ -78,8 +78,7 @@ def _decoded(name: str, given: str) -> Any:
 
 def _configure(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> dict[str, Any]:
     wait = 0.0 if REMOVING.isdisjoint(changes) else COUNTING_SECONDS_MAX
-    body = {"queue": queue, **changes}
-    return cluster.run(lambda client: client.ask("queue.config", body, wait=wait))
+    return ask_with_limits(cluster, "queue.config", {"queue": queue, **changes}, wait)
 
 
 def _preview(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> str:
@@ -199,7 +198,7 @@ def _is_interactive() -> bool:
 
 def _set_paused(cluster: Cluster, queue: str, group: str | None, *, is_paused: bool) -> None:
     _note_new(cluster, queue)
-    response = cluster.ask("queue.config", queue=queue, group=group, paused=is_paused)
+    response = _configure(cluster, queue, {"paused": is_paused, **({} if group is None else {"group": group})})
     subject = f"`{queue}`" if group is None else f"The message group `{group}` of `{queue}`"
     cluster.print_response(response, lambda: note(f"{subject} is {'paused' if is_paused else 'resumed'}."))
 

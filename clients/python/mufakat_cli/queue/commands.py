@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -21,10 +21,13 @@ from ..errors import CommandFailed, Conflict, NotFound
 from ..output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible, warn
 from ..values import HELP, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 from .admin import ADMINISTRATION, STATES, absent, stats_of
-from .limits import RATES, held_back, in_words, is_held_back, limit_of, rate_text
+from .limits import RATES, ask_with_limits, held_back, in_words, is_held_back, limit_of, rate_text
 from .moves import MOVES
 from .schedules import COMMANDS
 from .sets import find_held_back, source_from, take_as_response, with_set_options
+
+if TYPE_CHECKING:
+    from mufakat.holds import Scope
 
 #: Maximum number of messages in one `queue.peek` request.
 PEEK_MAX = 100
@@ -282,6 +285,8 @@ class RunCommand(click.Command):
 )
 @click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the queue's visibility and retry delays.")
 @click.option("--drain", type=Seconds(), help="After SIGTERM, give running commands this time to finish.")
+@click.option("--hold", type=click.Choice(HOLDS), help="After exit code 75, deliver nothing of the group or queue.")
+@click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Duration of --hold.")
 @with_cluster
 def run_command(
     cluster: Cluster,
@@ -291,6 +296,8 @@ def run_command(
     concurrency: int,
     idle: float | None,
     drain: float | None,
+    hold: "Scope | None",
+    delay: float | None,
     *,
     has_separator: bool,
     is_strict: bool,
@@ -302,6 +309,9 @@ def run_command(
     acknowledges the message. If COMMAND fails or this host dies, the message is redelivered after a delay, possibly
     to another host.
     """
+    _check_hold(hold, delay)
+    if delay is not None and not hold:
+        raise click.UsageError("--delay needs --hold. For other retries, set `retry_delay` and use --follow-queue.")
     if prefix is None and not names:
         names, words = words[:1], words[1:]
     elif not has_separator:
@@ -318,10 +328,18 @@ def run_command(
     if may_be_queue:
         warn(f"`{words[0]}` is the command, not a queue. If you meant that, put `--` before it.{hint}")
     # Imported late, so that `--help` stays fast.
+    from mufakat import Hold
+
     from .worker import Worker
 
-    worker = Worker(source, words, concurrency, idle, drain, follows_queue=follows_queue)
+    asked = Hold(delay, hold) if hold and delay else None
+    worker = Worker(source, words, concurrency, idle, drain, follows_queue=follows_queue, hold=asked)
     sys.exit(cluster.run(worker.run))
+
+
+def _check_hold(hold: str | None, delay: float | None) -> None:
+    if hold and not delay:
+        raise click.UsageError("--hold needs a --delay above 0, which is the duration of the hold.")
 
 
 @command.command("ack")
@@ -355,10 +373,12 @@ def nack_command(
     if is_dead and (delay is not None or hold):
         other = "--hold" if hold else "--delay"
         raise click.UsageError(f"--dead and {other} cannot be combined: a dead letter is not redelivered.")
-    if hold and not delay:
-        raise click.UsageError("--hold needs a --delay above 0, which is the duration of the hold.")
+    _check_hold(hold, delay)
     operation = "queue.reject" if is_dead else "queue.nack"
-    response = cluster.ask(operation, delay=delay, hold=hold, reason=reason, **_delivery(message))
+    fields = {"delay": delay, "hold": hold, "reason": reason, **_delivery(message)}
+    response = ask_with_limits(
+        cluster, operation, {name: value for name, value in fields.items() if value is not None}
+    )
     _check_delivered((message,), response)
     cluster.print_response(response, lambda: None)
 

@@ -2,20 +2,27 @@
 
 import re
 from collections.abc import Mapping
+from functools import partial
 from math import isclose, isfinite
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ..advice import suggest
+from ..connection import Cluster
 from ..errors import Conflict
 from ..output import NONE
+
+if TYPE_CHECKING:
+    from mufakat import Client
 
 #: The settings that accept a rate such as `100/m`.
 RATES = ("per_second", "group_per_second")
 #: The limits that last until an operator or the end of a hold removes them. The others only slow deliveries down.
 STOPPING = frozenset({"paused", "hold", "group_paused", "group_hold"})
 
+#: The request fields that all nodes must support.
+_FIELDS = frozenset({*RATES, "concurrency", "burst", "group_concurrency", "group_burst", "group", "reset", "hold"})
 _UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _RATE = re.compile(r"((?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)(?:/([smhd]))?")
 #: The values of `limited_by`.
@@ -30,6 +37,20 @@ _WORDS = {
     "group_concurrency": "a message group's concurrency limit",
     "group_per_second": "a message group's rate limit",
 }
+
+
+def ask_with_limits(cluster: Cluster, operation: str, body: Mapping[str, Any], wait: float = 0.0) -> dict[str, Any]:
+    """Sends a request that may have fields of limits. If a node is too old for them, it fails quickly."""
+    # Imported late, so that `--help` stays fast.
+    from mufakat._connection.unsupported import ask_if_supported
+
+    async def ask(client: "Client") -> dict[str, Any]:
+        # An older node names the first field that it does not know.
+        if field := next((name for name in body if name in _FIELDS), None):
+            return await ask_if_supported(partial(client.calls.ask, wait=wait), operation, body, field)
+        return await client.ask(operation, body, wait=wait)
+
+    return cluster.run(ask)
 
 
 def rate_of(setting: str, text: str) -> float:

@@ -1,6 +1,7 @@
 """Runs a command for each message of one or more queues (`queue run`).
 
     a message arrives ──> the command reads its value ──exit code 0──> acknowledged
+                          ├──exit code 75, with `--hold`──> its group or queue waits for `--delay`
                           ├──another exit code──> redelivered after a delay
                           ├──the message was requeued──> SIGTERM
                           └──this process must exit──> SIGTERM, and the message is requeued immediately
@@ -22,7 +23,7 @@ from typing import Any
 
 import click
 
-from mufakat import Client, Message, MufakatError, Overloaded, Queues, Unavailable
+from mufakat import Client, Hold, Message, MufakatError, Overloaded, Queues, Refused, Unavailable
 from mufakat._consuming.message import VISIBILITY_SECONDS
 from mufakat._working.jobs import Jobs
 from mufakat.messages import END_SECONDS, EXTENDED_SHARE, Source
@@ -32,7 +33,7 @@ from ..guard.guard import FORWARDED_SIGNALS
 from ..guard.guarded import Exit, Guarded
 from ..guard.pool import GuardPool
 from ..lock.running import KILL_SECONDS, add_signal_handlers
-from ..output import as_text, note, seconds, visible
+from ..output import as_text, note, seconds, visible, warn
 from .limits import STOPPING, held_back, limit_of
 from .sets import find_held_back, queues_of
 
@@ -40,6 +41,8 @@ from .sets import find_held_back, queues_of
 TAKE_SECONDS = 20.0
 #: Minimum time that one request waits for a message while a command is running.
 TAKE_SECONDS_MIN = 1.0
+#: The exit code with which a command asks for a hold: EX_TEMPFAIL of sysexits.h.
+HOLD_CODE = 75
 #: The environment variables of a scheduled message: the header of each, and the most bytes that a node puts there.
 SCHEDULE_VARIABLES = {"MUFAKAT_SCHEDULE": ("mufakat.schedule", 4_096), "MUFAKAT_DUE": ("mufakat.due", 64)}
 
@@ -53,6 +56,7 @@ class Worker:
         idle_s: the worker exits after this time without work; None means never.
         drain_s: the time that running commands get after SIGTERM. With None, they are stopped at once.
         follows_queue: use the queue's visibility timeout and backoff instead of the library's defaults.
+        hold: what waits, and for how long, when a command exits with `HOLD_CODE`.
     """
 
     def __init__(
@@ -64,9 +68,11 @@ class Worker:
         drain_s: float | None,
         *,
         follows_queue: bool,
+        hold: Hold | None = None,
     ) -> None:
         self._source = source
         self._follows_queue = follows_queue
+        self._hold = hold
         #: The assumed visibility timeout until an extension reports it. For one queue, its setting at the start.
         self._queue_visibility_s = VISIBILITY_SECONDS
         self._words = words
@@ -205,12 +211,13 @@ class Worker:
                     await message.renew()
                 if message.lost:
                     return
-            failure = _failure(await self._call(message))
-            if failure:
+            ended = await self._call(message)
+            if failure := _failure(ended):
                 if self._idle_s is not None:
                     self._failed.add(message.id)
                 # Send the nack in the background, so that its failure does not stop the other commands.
-                await client.see_through(message.fail(f"the command {failure}"), END_SECONDS)
+                hold = self._hold if ended.code == HOLD_CODE and not ended.has_expired else None
+                await client.see_through(_nack(message, f"the command {failure}", hold), END_SECONDS)
                 notice = f"{subject} {failure}. {_consequence(message)}"
                 click.echo(visible(notice), err=True)
             else:
@@ -240,6 +247,17 @@ class Worker:
             raise held_back(self._stopped)
         if self._failed:
             raise CommandFailed(f"Messages that failed and did not succeed on a retry here: {len(self._failed)}.")
+
+
+async def _nack(message: Message[Any], reason: str, hold: Hold | None) -> None:
+    if hold is None:
+        await message.fail(reason)
+        return
+    message.retry_delay = hold.seconds
+    try:
+        await message.nack(hold.seconds, reason=reason, hold=hold.scope)
+    except Refused as error:
+        warn(f"Message {message.id} cannot hold its {hold.scope}. {error}")
 
 
 def _variables(message: Message[Any]) -> dict[str, str]:
