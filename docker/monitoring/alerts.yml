@@ -394,7 +394,7 @@ groups:
         expr: |
           max by (cluster, queue, limit) (
             max_over_time(mufakat_queue_limited_seconds{limit!="paused"}[2m])
-              or max_over_time(mufakat_worst_queue_limited_seconds{limit!="paused"}[2m])
+              or max_over_time(mufakat_worst_queue_limited_seconds[2m])
           ) > 600
         for: 5m
         labels: {severity: warning}

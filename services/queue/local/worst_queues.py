@@ -11,7 +11,7 @@ the replicated counters of two scrapes. It reports only what it has seen, so a r
 
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import nlargest
-from typing import NamedTuple, get_args
+from typing import NamedTuple
 
 from mufakat_server.common.telemetry.metric_families import GaugeFamily
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
@@ -22,7 +22,7 @@ from ..replicated.query_results import LimitName
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 
-#: Maximum number of queues in each metric, and for each limit in the metric of limited queues.
+#: Maximum number of queues in each metric.
 WORST_QUEUES_MAX = 10
 #: A queue replaces a listed one only with this many messages, or this age. Healthy queues thus create no new series.
 NOTABLE_MESSAGES = 10
@@ -94,6 +94,8 @@ class Seen:
         #: These two have only the counters above 0.
         self.dead_letters: dict[str, Rise] = {}
         self.skipped_runs: dict[str, Rise] = {}
+        #: The limit of each candidate for the ranking of limited queues.
+        self.limits: dict[str, LimitName] = {}
 
 
 class WorstQueues:
@@ -110,11 +112,7 @@ class WorstQueues:
             Ranking(metrics.mufakat_worst_queue_unread_seconds, NOTABLE_SECONDS),
             Ranking(metrics.mufakat_worst_queue_blocked_seconds, NOTABLE_SECONDS),
         )
-        #: Each limit has its own ranking, so that many paused queues cannot hide one that waits for its rate.
-        self._limited = {
-            limit: Ranking(metrics.mufakat_worst_queue_limited_seconds, NOTABLE_SECONDS)
-            for limit in get_args(LimitName)
-        }
+        self._limited = Ranking(metrics.mufakat_worst_queue_limited_seconds, NOTABLE_SECONDS)
         self._seen: Seen | None = None
         #: The age of the oldest ready message at the last scan.
         self.oldest_s = 0.0
@@ -125,17 +123,15 @@ class WorstQueues:
         if before is not None and now_ms - before.now_ms > DEAD_LETTER_NEW_MS:
             # After such a gap, an increase may be old.
             before = None
-        found: dict[Ranking, dict[str, float]] = {each: {} for each in (*self._rankings, *self._limited.values())}
+        found: dict[Ranking, dict[str, float]] = {each: {} for each in (*self._rankings, self._limited)}
         async for begin in in_slices(range(0, len(queues), SLICE_SIZE)):
             part = queues[begin : begin + SLICE_SIZE]
             names = [queue.name for queue in part]
             columns = zip(*(_measure(store, queue, before, seen) for queue in part), strict=True)
-            measured = {
-                ranking: dict(zip(names, column, strict=True))
-                for ranking, column in zip(self._rankings, columns, strict=True)
-            }
-            for limit, ages in _ages_by_limit(store, part, measured[self._oldest], now_ms).items():
-                measured[self._limited[limit]] = ages
+            measured = dict(
+                zip(self._rankings, (dict(zip(names, each, strict=True)) for each in columns), strict=True)
+            )
+            measured[self._limited] = self._limited_ages(store, measured[self._oldest], found[self._limited], seen)
             for ranking, values in measured.items():
                 found[ranking] = ranking.candidates(found[ranking] | values)
         for ranking, values in found.items():
@@ -147,9 +143,24 @@ class WorstQueues:
         for ranking in self._rankings:
             for name, value in ranking.listed.items():
                 yield ranking.family, (name,), value
-        for limit, ranking in self._limited.items():
-            for name, value in ranking.listed.items():
-                yield ranking.family, (name, limit), value
+        if self._seen is not None:
+            for name, value in self._limited.listed.items():
+                yield self._limited.family, (name, self._seen.limits[name]), value
+
+    def _limited_ages(
+        self, store: QueueStore, oldest_s: Mapping[str, float], found: Mapping[str, float], seen: Seen
+    ) -> dict[str, float]:
+        """Returns the ages of the limited queues of a slice. Finding a limit is slow, so this skips the queues that
+        cannot enter the ranking. It also omits a short wait, which is normal, and a pause, which causes no alert."""
+        ages: dict[str, float] = {}
+        floor_s = min(found.values()) if len(found) >= WORST_QUEUES_MAX else 0
+        old = [name for name, age_s in oldest_s.items() if age_s >= NOTABLE_SECONDS]
+        for name in sorted(old, key=oldest_s.__getitem__, reverse=True):
+            if name in self._limited.listed or (len(ages) < WORST_QUEUES_MAX and oldest_s[name] > floor_s):
+                queue = store.queues.get(name)
+                if queue is not None and not queue.settings.paused and (limit := limit_of(store, queue, seen.now_ms)):
+                    ages[name], seen.limits[name] = oldest_s[name], limit
+        return ages
 
 
 def limit_of(store: QueueStore, queue: Queue, now_ms: int) -> LimitName | None:
@@ -157,7 +168,11 @@ def limit_of(store: QueueStore, queue: Queue, now_ms: int) -> LimitName | None:
 
     A stuck group of an ordinary queue is a fault of its consumers, which the alerts must not excuse.
     """
-    if queue.scopes is None and not queue.settings.paused and len(queue.in_flight) < store.in_flight_max:
+    scopes = queue.scopes
+    may_be_closed = scopes is not None and (
+        scopes.bucket_bytes or scopes.exceptions or queue.in_flight or queue.held_up
+    )
+    if not (may_be_closed or queue.settings.paused or len(queue.in_flight) >= store.in_flight_max):
         return None
     limit = queries.limited_by(store, queue, now_ms)
     return None if limit == "group_concurrency" and not _has_limits(queue) else limit
@@ -169,17 +184,6 @@ def _has_limits(queue: Queue) -> bool:
         settings.concurrency or settings.per_second or settings.group_per_second or settings.group_concurrency != 1
     )
     return bool(is_set or (queue.scopes is not None and queue.scopes.exceptions))
-
-
-def _ages_by_limit(
-    store: QueueStore, queues: Sequence[Queue], oldest_s: Mapping[str, float], now_ms: int
-) -> dict[LimitName, dict[str, float]]:
-    """A short wait for a limit is normal. It is omitted, so that it creates no series and costs no time."""
-    ages: dict[LimitName, dict[str, float]] = {}
-    for queue in queues:
-        if oldest_s[queue.name] >= NOTABLE_SECONDS and (limit := limit_of(store, queue, now_ms)):
-            ages.setdefault(limit, {})[queue.name] = oldest_s[queue.name]
-    return ages
 
 
 def _measure(store: QueueStore, queue: Queue, before: Seen | None, seen: Seen) -> tuple[float, ...]:

@@ -1,5 +1,7 @@
 """Tests the metrics that name the worst of the queues without a label."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics
@@ -132,13 +134,25 @@ async def test_limited_queue_is_found_behind_older_paused_queues_and_is_not_unre
     assert "slow/per_second" not in await scrape("limited_seconds")
     queue.advance(MINUTE)
 
-    limited = await scrape("limited_seconds")
-
-    assert (limited["slow/per_second"], len(limited)) == (60, WORST_QUEUES_MAX + 1)
+    assert await scrape("limited_seconds") == {"slow/per_second": 60}
     assert await scrape("unread_seconds") == {}
 
     queue(Configure("slow", per_second=0))
     assert "slow/per_second" not in await scrape("limited_seconds")
+
+
+async def test_scan_looks_for_the_limit_of_few_queues(queue, monkeypatch):
+    names = [*map(str, range(3 * SLICE_SIZE))]
+    for name in names:
+        queue(Configure(name, concurrency=1))
+        queue(Enqueue(name, b"1"), after_ms=1)
+        send(queue, name)
+        queue(Dequeue(name, visibility_ms=10 * MINUTE))
+    queue.advance(MINUTE)
+    monkeypatch.setattr(worst_queues, "limit_of", asked := Mock(wraps=worst_queues.limit_of))
+
+    assert [*await Scraper(queue)("limited_seconds")] == [f"{name}/concurrency" for name in names[:WORST_QUEUES_MAX]]
+    assert asked.call_count == WORST_QUEUES_MAX
 
 
 async def test_order_of_a_message_group_is_a_limit_only_in_a_queue_with_limits(queue, scrape):
