@@ -240,7 +240,6 @@ def test_limits_are_named_instead_of_polling_consumers_but_a_stuck_group_is_no_l
 
     with recorded("queue") as (world, alerts):
         Skipping(world)
-        call(world, "/queue/config", queue="held", visibility=60)
         for queue, hold in (("held", {"hold": "queue"}), ("ordinary", {})):
             call(world, "/queue/enq_batch", queue=queue, messages=[{"value": 1, "group": "a"}] * 2)
             call(world, "/queue/nack", msg_id=call(world, "/queue/deq", queue=queue)["msg_id"], delay=7_200, **hold)
@@ -286,7 +285,8 @@ def test_new_dead_letter_is_named_although_other_queues_have_more_old_ones(crowd
     with recorded("queue") as (world, alerts):
         Skipping(world)
         for queue in crowd[:2]:
-            call(world, "/queue/config", queue=queue, visibility=5)
+            call(world, "/queue/push", queue=queue, payload=1)
+            call(world, "/queue/pop", queue=queue)
         for queue in crowd[2:-3] * 2:
             reject_a_message(world, queue)
         alerts.after(4, *(alert("DeadLetters", queue=queue) for queue in crowd[2:-3]))
@@ -307,7 +307,8 @@ def test_hung_job_and_its_schedule_are_named_among_many_queues(crowd):
     with recorded("queue") as (world, alerts):
         Skipping(world)
         for queue in crowd[:2]:
-            call(world, "/queue/config", queue=queue, visibility=5)
+            call(world, "/queue/push", queue=queue, payload=1)
+            call(world, "/queue/pop", queue=queue)
         for queue in crowd[2:]:
             call(world, "/queue/config", queue=queue, paused=True)
             call(world, "/queue/push", queue=queue, payload=1)
