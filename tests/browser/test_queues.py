@@ -101,7 +101,7 @@ def test_limit_and_exceptions_are_shown(page, site, width):
     page.goto(f"/#/queues?queue={name}&state=settings")
 
     expect(page.get_by_text(", limited by a pause of a message group")).to_be_visible()
-    expect(page.get_by_text("now 100/min")).to_be_visible()
+    expect(page.get_by_text("now 100/m")).to_be_visible()
     expect(page.get_by_role("group", name="Exceptions")).to_contain_text(re.compile("<i>acme paused.*2/h"))
     assert accessibility_violations(page) == {}
 

@@ -7,7 +7,7 @@ import { Name } from "../shared/names.js";
 import { change, withoutEmpty } from "../shared/route.js";
 
 const ROWS_MAX = 20;
-const UNIT_SECONDS = { s: 1, min: 60, h: 3600, d: 86_400 };
+const UNIT_SECONDS = { s: 1, m: 60, h: 3600, d: 86_400 };
 
 /** The values of `limited_by`. A paused queue has its own tag. */
 const WORDS = {
