@@ -32,6 +32,8 @@ UNKNOWN_LIST = "unknown_list"
 
 #: This many names of a list count as one unit of work. After enough units, the node lets other tasks run.
 NAMES_PER_WORK = 8
+#: The additional work of a delivery under limits.
+LIMITED_WORK = 4
 
 #: The message groups that are already in a batch and may add more messages to it (only with `several`).
 Groups = deque[tuple[Queue, str]]
@@ -174,6 +176,7 @@ class Dequeuer:
     def _count_for_limits(self, context: ApplyContext, queue: Queue, group: str, groups: Groups) -> None:
         """Call this after each delivery from a queue with `scopes`."""
         store = self._store
+        context.spend(LIMITED_WORK)
         store.limiter.count_delivery(queue, QUEUE, store.time_ms)
         if queue.ready > queue.held_up:
             store.limiter.admits(queue, QUEUE, store.time_ms)

@@ -2,14 +2,13 @@
 
 Each delivery from a set gives its queue the next *turn* number, which is replicated. Of the queues that can deliver,
 the one with the lowest number goes first, and names decide a tie. A new queue gets the latest number. So while a
-queue waits, no other queue of its set delivers twice, whichever requests and nodes ask. In a strict list, the
-position replaces the number.
+queue waits, no other queue of its set delivers twice. In a strict list, the position replaces the number.
 
 The answer depends only on replicated state. The *lines* in this module just avoid a search of all members. Each node
 builds the line of a set when it needs it, also for reads, and may discard it at any time.
 
-A line is updated only at its front, where the next queue is chosen. A queue that cannot deliver leaves the line
-there, and returns when the store offers it again (`offers`). So empty or paused queues and unused lines are free.
+A line is updated only at its front. A queue that cannot deliver is removed when it reaches the front. It
+returns when the store offers it again (`offers`). So empty or paused queues and unused lines are free.
 """
 
 from collections import OrderedDict
@@ -21,8 +20,8 @@ from .queue_sets import QueueSet
 from .state import Queue
 from .store import QueueStore
 
-#: Maximum total size of the lines, in names. It exceeds the lists of the consumers of three nodes. A name takes about
-#: 150 bytes, and an empty line as much as four names.
+#: Maximum total size of the lines, in names. It exceeds the lists of the consumers of three nodes. A name takes up to
+#: 300 bytes, and an empty line as much as four names.
 LINED_NAMES_MAX = 1_000_000
 LINE_OVERHEAD_NAMES = 4
 
