@@ -16,7 +16,7 @@ from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.clock import Moment, since_1970_ms
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
 
-from .replicated.commands import Ack, AckBatch, AckThen, Cancel, Enqueue, EnqueueBatch, Nack, Purge, rows_of
+from .replicated.commands import Ack, AckBatch, AckThen, Cancel, Enqueue, EnqueueBatch, Nack, Purge, Reject, rows_of
 from .replicated.limits import (
     BATCH_MAX,
     DELAY_MS_MAX,
@@ -57,6 +57,9 @@ Dedup = Annotated[
     Meta(description="reserve `dedup_id` until the message is done (default), or for the queue's `dedup_window`"),
 ]
 Reason = Annotated[Annotated[str, Meta(max_length=REASON_MAX)] | None, Meta(description="a reason, shown by peek")]
+Hold = Annotated[
+    Literal["group", "queue"] | None, Meta(description="stop the message's whole group or queue during the `delay`")
+]
 Headers = Annotated[dict[str, Raw] | None, Meta(description="metadata that is delivered with the payload")]
 Consumer = Annotated[Name | None, Meta(description="consumer name, shown by peek; default: its address")]
 
@@ -212,10 +215,7 @@ class NackBody(Struct, forbid_unknown_fields=True):
     delay: Annotated[Delay, Meta(description="0 uses the queue's `retry_delay`, if it has one")] = 0
     unseen: Annotated[bool, Meta(description="processing has not started; do not count this delivery")] = False
     reason: Reason = None
-    hold: Annotated[
-        Literal["group", "queue"] | None,
-        Meta(description="also deliver nothing else of the message's group or queue during the `delay`"),
-    ] = None
+    hold: Hold = None
     queue: Raw = field(default_factory=Raw)
 
 
@@ -234,6 +234,8 @@ class RejectBody(Struct, forbid_unknown_fields=True):
     msg_id: MsgId
     receipt: Receipt | None = None
     reason: Reason = None
+    hold: Hold = None
+    delay: Annotated[Delay, Meta(description="only with `hold`")] = 0
     queue: Raw = field(default_factory=Raw)
 
 
@@ -397,6 +399,14 @@ def nack_of(body: NackBody, reason: str) -> Nack:
         raise bad_request("The field `hold` needs a `delay`, which is its duration.")
     delay_ms = milliseconds(body.delay)
     return Nack(message_id_of(body.msg_id), body.receipt, delay_ms, body.unseen, reason, body.hold or "")
+
+
+def reject_of(body: RejectBody, reason: str) -> Reject:
+    if bool(body.hold) != bool(body.delay):
+        raise bad_request(
+            "Give both of the fields `hold` and `delay`, or neither. The hold lasts for `delay`."
+        )
+    return Reject(message_id_of(body.msg_id), body.receipt, reason, body.hold or "", milliseconds(body.delay))
 
 
 def cancel_of(body: CancelBody) -> Cancel:

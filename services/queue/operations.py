@@ -304,7 +304,7 @@ async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended 
 @queue.answers("queue.reject", post("/queue/reject"), names=_DELIVERY, refuses=WRITE, example=_ONE)
 async def reject(call: Call[QueueMachine], body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
     """Turn a message into a dead letter immediately."""
-    asked = commands.Reject(bodies.message_id_of(body.msg_id), body.receipt, _reason_of(call, body))
+    asked = bodies.reject_of(body, _reason_of(call, body))
     return to_answer(await _tracked(call, fit_reason(call, asked), asked), Rejected, NotCurrent)
 
 

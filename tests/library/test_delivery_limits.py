@@ -113,28 +113,21 @@ async def test_hold_stops_its_scope_and_uses_an_attempt(cluster, mk, scope, at_o
         await asyncio.sleep(1)
 
     assert ["a1"] * max_attempts + ["a2", "b1", "b2"] == sorted(started)
-    dead = [f"Hold in the last attempt: the {scope} must wait for 5 s"] if max_attempts == 1 else []
-    assert dead == [each.reason for each in await queue.dead.list()]
+    assert [True] * (max_attempts == 1) == ["must wait for 5 s" in each.reason for each in await queue.dead.list()]
 
 
 @pytest.mark.long
 @simulated
-async def test_message_runs_if_its_last_delivery_was_lost_after_an_earlier_hold(cluster, mk):
-    queue, started = mk.queue("q", retry=Backoff(max_attempts=2)), []
+async def test_last_attempt_becomes_a_dead_letter_although_its_hold_is_rejected(cluster, mk, caplog):
+    queue = mk.queue("q", retry=Backoff(max_attempts=1))
     await queue.send(1)
+
     with pytest.raises(Hold):
         async with await queue.take():
-            raise Hold(1, "queue")
-    await mk.ask("queue.deq", {"queue": "q", "visibility": 1, "wait": 2}, wait=2)
+            raise Hold(1, "group")
 
-    @queue.worker
-    async def work(_: int) -> None:
-        started.append(mufakat.current_message().delivery)
-
-    async with concurrently(mk.run()):
-        await asyncio.sleep(2)
-
-    assert [3] == started
+    assert 1 == (await queue.stats())["dead"]
+    assert "The message is a dead letter, but nothing else waits." in caplog.text
 
 
 @pytest.mark.long

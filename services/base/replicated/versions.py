@@ -140,7 +140,8 @@ COLUMNS_SINCE = 14
 #: Queue: at `queues_max`, an idle queue makes room for a new one, and `Configure` restarts a queue's idle time.
 MAKING_ROOM_SINCE = 17
 
-# Version 18. Queue: `DequeueFromSet`, `ConfigureGroup`, `Nack.hold`; the fields of `Configure` from `concurrency` on.
+# Version 18. Queue: `DequeueFromSet`, `ConfigureGroup`, `Nack.hold`, `Reject.hold`, `Reject.delay_ms`; the fields of
+# `Configure` from `concurrency` on.
 #: Queue: its first message moves a queue to the end of the order of queues, which decides the labels in metrics.
 USE_ORDER_SINCE = 18
 

@@ -271,10 +271,13 @@ class Reject(Command[CommandResult], frozen=True):
 
     OP = "reject"
     DESCRIPTION = Description("queue.reject", "msg_id", numbered("message"))
-    FIELDS_SINCE: ClassVar = {"reason": 7}
+    FIELDS_SINCE: ClassVar = {"reason": 7, "hold": 18, "delay_ms": 18}
     msg_id: int
     receipt: str | None = None
     reason: str = ""
+    #: See `Nack.hold`.
+    hold: str = ""
+    delay_ms: int = 0
 
 
 class Cancel(Command[CancelResult], frozen=True):

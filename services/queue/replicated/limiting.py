@@ -9,9 +9,11 @@ from mufakat_server.services.base.replicated.command import CommandResult
 
 from .buckets import BucketTimers
 from .capacity import Capacity
-from .commands import ConfigureGroup
+from .commands import ConfigureGroup, Nack, Reject
 from .limiter import QUEUE, bucket_of, exception_of
 from .limits import RECHECKED_PER_ENTRY_MAX
+from .messages import Message
+from .results import ErrorResult
 from .scopes import NO_EXCEPTION
 from .state import Queue, QueueSettings
 from .store import QueueStore
@@ -53,11 +55,16 @@ def configure_group(
     return {"ok": True}
 
 
-def hold(store: QueueStore, queue: Queue, group: str, delay_ms: int) -> None:
-    """Closes the scope for `delay_ms`. A longer hold remains."""
-    until_ms = max(store.time_ms + delay_ms, bucket_of(queue, group).held_until_ms)
+def hold(store: QueueStore, queue: Queue, message: Message, command: Nack | Reject) -> ErrorResult | None:
+    """Closes the group or the queue of the message for the command's delay. A longer hold remains."""
+    if command.hold == "group" and not message.group:
+        detail = "The message has no message group; set `hold` to `queue`, or omit it."
+        return {"ok": False, "reason": "bad_request", "detail": detail}
+    group = message.group if command.hold == "group" else QUEUE
+    until_ms = max(store.time_ms + command.delay_ms, bucket_of(queue, group).held_until_ms)
     store.limiter.hold(queue, group, until_ms, store.time_ms)
     _check_again(store, queue, group)
+    return None
 
 
 def end_hold(store: QueueStore, queue: Queue, group: str) -> None:

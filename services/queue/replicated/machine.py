@@ -419,11 +419,8 @@ class QueueMachine:
         if not isinstance(message, Message):
             return {**message}
         queue = self.store.queues[message.queue]
-        if command.hold == "group" and not message.group:
-            detail = "The message has no message group; set `hold` to `queue`, or omit it."
-            return {"ok": False, "reason": "bad_request", "detail": detail}
-        if command.hold:
-            limiting.hold(self.store, queue, message.group if command.hold == "group" else QUEUE, command.delay_ms)
+        if command.hold and (error := limiting.hold(self.store, queue, message, command)):
+            return {**error}
         state = life_cycle.requeue(
             self.store,
             context,
@@ -468,6 +465,8 @@ class QueueMachine:
         if not isinstance(message, Message):
             return {**message}
         queue = self.store.queues[message.queue]
+        if command.hold and (error := limiting.hold(self.store, queue, message, command)):
+            return {**error}
         if message.is_cancelled:
             # A cancelled message must not become a dead letter, because a redrive could deliver it again.
             life_cycle.cancel(self.store, queue, command.msg_id, message)

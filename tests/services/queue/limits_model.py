@@ -47,7 +47,7 @@ class LimitsModel:
             self.scopes_by_id |= {id: (each.queue, each.group) for id, each in new if (each.queue, "") in self.scopes}
         elif isinstance(command, commands.Take):
             return self._judge_deliveries(command, result.get("messages", [result]), store)
-        elif isinstance(command, commands.Nack) and command.hold:
+        elif isinstance(command, commands.Nack | commands.Reject) and command.hold:
             queue, group = self.scopes_by_id[command.msg_id]
             scope = queue, group if command.hold == "group" else ""
             self.held_until_ms[scope] = max(self.held_until_ms[scope], store.time_ms + command.delay_ms)

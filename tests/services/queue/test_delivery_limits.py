@@ -284,6 +284,8 @@ async def test_exceptions_and_holds_are_listed_until_they_are_removed(served):
         ("nack", {"msg_id": "1", "hold": "queue"}),
         ("nack", {"msg_id": "1", "delay": 1, "hold": "all"}),
         ("nack", {"msg_id": "1", "delay": 1, "hold": "group"}),
+        ("reject", {"msg_id": "1", "delay": 1, "hold": "group"}),
+        ("reject", {"msg_id": "1", "delay": 1}),
     ],
     ids=str,
 )

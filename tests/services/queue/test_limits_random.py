@@ -55,7 +55,7 @@ def random_command(rng, store):
         return commands.Ack(message_id)
     if kind < 0.92:
         delay_ms = rng.choice((0, 0, 200, 900))
-        return commands.Nack(
+        return rng.choice((commands.Nack, commands.Nack, commands.Reject))(
             message_id, delay_ms=delay_ms, hold=rng.choice(("", "group", "queue")) if delay_ms else ""
         )
     return random_change(rng)

@@ -5,7 +5,14 @@ from pathlib import Path
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated.commands import Configure, ConfigureGroup, DequeueFromSet, Enqueue, Nack
+from mufakat_server.services.queue.replicated.commands import (
+    Configure,
+    ConfigureGroup,
+    DequeueFromSet,
+    Enqueue,
+    Nack,
+    Reject,
+)
 from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.services.log import replayed
 
@@ -25,6 +32,7 @@ COMMANDS = (
     Nack(1, delay_ms=5_000, hold="group"),
     DequeueFromSet(BOTH.key, max=1),
     Nack(4),
+    Reject(3, hold="queue", delay_ms=1),
 )
 
 
@@ -34,10 +42,10 @@ def test_turns_lists_limits_and_holds_are_restored():
     assert list(log.machine.snapshot()) == chunks
     log = log.restored()
 
-    now, later = (log(DequeueFromSet(BOTH.key, max=9), passed_ms=ms)["messages"] for ms in (0, 5_000))
+    now, later = (log(DequeueFromSet(BOTH.key, max=9), passed_ms=ms)["messages"] for ms in (1, 5_000))
 
     assert [int(each["msg_id"]) for each in now] == [9, 4, 10]
-    assert [int(each["msg_id"]) for each in later] == [1, 2]
+    assert [int(each["msg_id"]) for each in later] == [5, 1, 2]
 
 
 if __name__ == "__main__":

@@ -34,8 +34,6 @@ REASON_MAX = 1_000
 #: The start of a shortened traceback gets this many characters, even if the exception has a long message.
 _TRACEBACK_START_MIN = 200
 _OMITTED_FRAMES = "\n  ...\n"
-#: The start of the stored reason after a `Hold` in the last attempt.
-_HELD_LAST = "Hold in the last attempt: "
 
 Payload = TypeVar("Payload")
 
@@ -224,25 +222,12 @@ class Message(Generic[Payload]):
         return await self.nack(self.retry_delay, reason=reason)
 
     async def _hold(self, hold: Hold) -> None:
-        # Only a nack can hold. So after the last attempt, the next worker rejects the message (`reason_to_reject`).
         retry = self._consumer.retry
-        is_last = retry is not None and retry.is_last(self.delivery)
+        operation = "queue.reject" if retry is not None and retry.is_last(self.delivery) else "queue.nack"
         try:
-            await self.nack(
-                hold.seconds, reason=f"{_HELD_LAST}{hold}" if is_last else reason_of(hold), hold=hold.scope
-            )
+            await self._end(operation, {"hold": hold.scope, "delay": hold.seconds, **_reason_field(reason_of(hold))})
         except Refused as error:
             logger.warning("%r cannot hold its %s: %s", self, hold.scope, error)
-
-    async def reason_to_reject(self) -> str | None:
-        """Returns the stored reason if an earlier delivery was the last attempt, and ended with a `Hold`.
-
-        The delivery count alone does not show that, because a delivery can be lost in transit.
-        """
-        body = {"queue": self.queue, "msg_id": self.id}
-        page = await self._consumer.client.calls.ask("queue.peek", body, changes=False)
-        reasons = (each.get("failed", {}).get("reason") for each in page["messages"])
-        return next((reason for reason in reasons if reason and reason.startswith(_HELD_LAST)), None)
 
     def __del__(self) -> None:
         if self.is_held:
@@ -379,24 +364,26 @@ def _shortened(reason: str) -> str:
     return (start + end)[:REASON_MAX]
 
 
-async def _nack_with_hold(ask: Ask, body: Mapping[str, Any]) -> dict[str, Any]:
-    """If the cluster rejects the hold, the message is still in flight. So this requeues it before it raises."""
+async def _end_with_hold(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
+    """If the cluster rejects the hold, the message is still in flight. So this settles it before it raises."""
     try:
-        return await ask_if_supported(ask, "queue.nack", body, "hold")
+        return await ask_if_supported(ask, operation, body, "hold")
     except Refused as error:
         if error.reason not in ("bad_request", "unsupported"):
             raise
-        answer = await _ask_compatibly(ask, "queue.nack", {name: body[name] for name in body if name != "hold"})
+        is_nack = operation == "queue.nack"
+        omitted = ("hold",) if is_nack else ("hold", "delay")
+        answer = await _ask_compatibly(ask, operation, {name: body[name] for name in body if name not in omitted})
         if not answer.get("ok"):
             return answer
-        detail = f"{error} The message was requeued with its delay, but nothing else waits."
-        raise Refused(detail, reason=error.reason) from None
+        outcome = "was requeued with its delay" if is_nack else "is a dead letter"
+        raise Refused(f"{error} The message {outcome}, but nothing else waits.", reason=error.reason) from None
 
 
 async def _ask_compatibly(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
     """Sends a request. If an older node rejects it, sends it again without `LATER_FIELDS`."""
     if "hold" in body:
-        return await _nack_with_hold(ask, body)
+        return await _end_with_hold(ask, operation, body)
     try:
         return await ask(operation, body)
     except Refused as error:

@@ -162,10 +162,6 @@ class Run:
             async with message:
                 marks = is_last and (message.is_suspect or isolation.is_alone(message))
                 try:
-                    if handler.retry is not None and handler.retry.is_last(message.delivery - 1):
-                        await self._reject_if_exhausted(message)
-                        if message.has_ended:
-                            return
                     await isolation.last_attempt.before_start(message, marks=marks)
                     await self._watch.before_start(message)
                 except asyncio.CancelledError:
@@ -177,13 +173,6 @@ class Run:
                     await self._attempt(handler, message, threads, is_last=is_last)
         finally:
             isolation.last_attempt.after_end(message)
-
-    async def _reject_if_exhausted(self, message: Message[Any]) -> None:
-        # If the reason cannot be read, the message runs once more. That is safer than a dead letter that never ran.
-        with suppress(MufakatError):
-            if reason := await message.reason_to_reject():
-                logger.warning("%r has no attempt left after a hold, and becomes a dead letter", message)
-                await message.reject(reason=reason)
 
     async def _attempt(self, handler: Handler, message: Message[Any], threads: Threads, *, is_last: bool) -> None:
         _current.set(message)
