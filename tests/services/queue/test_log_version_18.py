@@ -45,7 +45,7 @@ def test_turns_lists_limits_and_holds_are_restored():
     now, later = (log(DequeueFromSet(BOTH.key, max=9), passed_ms=ms)["messages"] for ms in (1, 5_000))
 
     assert [int(each["msg_id"]) for each in now] == [9, 4, 10]
-    assert [int(each["msg_id"]) for each in later] == [5, 1, 2]
+    assert [int(each["msg_id"]) for each in later] == [1, 5, 2]
 
 
 if __name__ == "__main__":

@@ -106,7 +106,7 @@ def test_forgotten_queue_without_a_label_is_named_by_each_node_that_has_a_leader
     async def send() -> None:
         async with aiohttp.ClientSession(world.url("n1")) as session:
             for number in range(QUEUE_LABELS_MAX):
-                await session.post("/queue/config", json={"queue": str(number), "visibility": 5})
+                await session.post("/queue/push", json={"queue": str(number), "payload": 1, "delay": 3_600})
             await session.post("/queue/push", json={"queue": "forgotten", "payload": 1})
 
     with mufakat_world(seed=5, groups=("queue",)) as world:
