@@ -403,9 +403,7 @@ def nack_of(body: NackBody, reason: str) -> Nack:
 
 def reject_of(body: RejectBody, reason: str) -> Reject:
     if bool(body.hold) != bool(body.delay):
-        raise bad_request(
-            "Give both of the fields `hold` and `delay`, or neither. The hold lasts for `delay`."
-        )
+        raise bad_request("Give both of the fields `hold` and `delay`, or neither. The hold lasts for `delay`.")
     return Reject(message_id_of(body.msg_id), body.receipt, reason, body.hold or "", milliseconds(body.delay))
 
 
