@@ -11,8 +11,8 @@ from click.testing import CliRunner
 from mufakat_cli import doctor
 from mufakat_cli.advice import CALLER_VARIABLE, advice, assignment, command_line, suggest
 from mufakat_cli.commands import DATA
-from mufakat_cli.errors import paused
 from mufakat_cli.findings import DEAD_LETTERS_MANY, findings_of
+from mufakat_cli.queue.limits import held_back
 from tests.cluster.doc_runner import shell_for_make
 from tests.cluster.tools import ROOT, free_port_offset, mufakat
 
@@ -73,7 +73,7 @@ def test_names_in_errors_and_findings_are_not_rewritten(monkeypatch, capsys, nam
     queue = {"queue": name, "ready": 0, "in_flight": 0, "delayed": 0, "bytes": 0, "dead": DEAD_LETTERS_MANY}
     monkeypatch.setattr(doctor, "_check_cluster", lambda _: (findings_of({}, {}, [queue], [], []), ""))
 
-    paused(name).show()
+    held_back({"queue": name, "ready": 1, "settings": {"paused": True}}).show()
     error, finding = capsys.readouterr().err, CliRunner().invoke(DATA, ["doctor"]).output
 
     assert error.startswith(f"`{name}` is paused") and "`docker compose exec node3 mufakat queue resume`" in error
