@@ -221,6 +221,8 @@ class QueueState(Struct, kw_only=True):
     held_for_s: float | None
     #: Number of message groups with an exception.
     exceptions: int
+    #: Number of message groups whose next message waits for the rate of its group.
+    groups_waiting_for_rate: int
     bytes: int
     dead_bytes: int
     enqueued_total: int

@@ -15,6 +15,7 @@ holds more messages than Celery's prefetch limit. The header `mufakat_group` set
 from __future__ import annotations
 
 import os
+from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -185,6 +186,9 @@ class Channel(RoutingChannel):
         return message
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
+        if 0 < prefetch_count < self.qos.prefetch_count:
+            # A node keeps the credit that it has, so only a new subscription obeys a lower limit at once.
+            self.stop_fetching()
         super().basic_qos(prefetch_size, prefetch_count, apply_global)
         self._transport.wake()
 
@@ -240,7 +244,11 @@ class Channel(RoutingChannel):
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:
         transport = self._transport
-        taken = transport.take_transient(queue) if transport.is_transient(queue) else transport.take(queue)
+        taken: Taken | None
+        if transport.is_transient(queue):
+            taken = transport.take_transient(queue)
+        else:
+            taken = (self._prefetcher and self._prefetcher.next_of(transport.prefix + queue)) or transport.take(queue)
         if taken is None:
             raise Empty
         return transport.tagged(taken)
@@ -320,6 +328,8 @@ class Transport(virtual.Transport):
         #: The event loop of the Celery worker, if there is one.
         self._loop: Any = None
         self._process = os.getpid()
+        #: The index of the channel that delivers next.
+        self._next_channel = 0
 
     @property
     def is_own(self) -> bool:
@@ -425,7 +435,14 @@ class Transport(virtual.Transport):
                 self.deliver(transient)
                 return True
             self.site.begin(lambda _: transient.give_back())
-        return any(channel.has_delivered() for channel in tuple(self.channels))
+        # The channels take turns, because each ack refills the buffer of a busy one.
+        channels = deque(self.channels)
+        channels.rotate(-self._next_channel)
+        for channel in channels:
+            self._next_channel = (self._next_channel + 1) % len(channels)
+            if channel.has_delivered():
+                return True
+        return False
 
     def _open_waker(self) -> Waker:
         if self._waker is None:
@@ -477,5 +494,5 @@ def _eta(message: Mapping[str, Any]) -> datetime | None:
     except (TypeError, ValueError):
         # A kombu program may use a header with this name for something else.
         return None
-    # Only the worker knows the time zone of a naive `eta`, so the worker waits for that time itself.
+    # Only the worker knows the time zone of a naive `eta`, so it sets the delay (`early_tasks`).
     return None if due.tzinfo is None else due

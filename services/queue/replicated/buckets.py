@@ -54,6 +54,11 @@ class Bucket(Struct, frozen=True, order=True, gc=False):
     #: True if a message waits for `due_ms`. Otherwise the bucket can be forgotten at that time.
     is_blocking: bool = False
 
+    @property
+    def is_waiting_for_rate(self) -> bool:
+        """True for the bucket of a message group that is out of tokens while a message waits."""
+        return self.is_blocking and self.group != "" and not self.held_until_ms
+
     def used_at(self, limit: DeliveryLimit, now_ms: int) -> int:
         if not limit.per_second:
             return 0

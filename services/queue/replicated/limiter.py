@@ -156,6 +156,7 @@ class Limiter:
         else:
             (self.blocking if before.is_blocking else self.ending).remove(before)
         scopes.buckets[bucket.group] = bucket
+        scopes.waiting_for_rate += bucket.is_waiting_for_rate - before.is_waiting_for_rate
         (self.blocking if bucket.is_blocking else self.ending).add(bucket)
         if bucket.held_until_ms != before.held_until_ms:
             _update_listed(scopes, bucket.group)
@@ -164,6 +165,7 @@ class Limiter:
         if queue.scopes is not None and group in queue.scopes.buckets:
             before = queue.scopes.buckets.pop(group)
             (self.blocking if before.is_blocking else self.ending).remove(before)
+            queue.scopes.waiting_for_rate -= before.is_waiting_for_rate
             self._count_bucket(queue, queue.scopes, group, -1)
             if before.held_until_ms:
                 _update_listed(queue.scopes, group)

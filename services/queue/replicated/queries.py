@@ -214,6 +214,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
         "limited_by": limited_by(store, queue, now_ms),
         "held_for_s": None if queue.scopes is None else held_for_s(queue, QUEUE, now_ms),
         "exceptions": 0 if queue.scopes is None else len(queue.scopes.exceptions),
+        "groups_waiting_for_rate": 0 if queue.scopes is None else queue.scopes.waiting_for_rate,
         "bytes": queue.shown_bytes,
         "dead_bytes": queue.dead_bytes,
         "enqueued_total": counters.enqueued,

@@ -50,6 +50,7 @@ class QueueResult(TypedDict):
     limited_by: LimitName | None
     held_for_s: float | None
     exceptions: int
+    groups_waiting_for_rate: int
     bytes: int
     dead_bytes: int
     enqueued_total: int

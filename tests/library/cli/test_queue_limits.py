@@ -139,13 +139,16 @@ def test_idle_worker_waits_for_a_rate(queue, key, exits, monkeypatch, source):
 
 
 @pytest.mark.long
-def test_idle_worker_does_not_wait_for_a_paused_group(queue):
+def test_idle_worker_waits_for_the_rate_of_a_group_but_not_for_a_paused_one(queue):
     queue("pause Q --group a")
-    queue("send Q x --group a")
+    queue("set Q group_per_second=3")
+    for group in "abb":
+        queue(f"send Q x --group {group}")
 
     result = queue("run --idle 0 Q -- true")
 
     assert result.exit_code == 3 and "a pause of a message group" in result.stderr
+    assert json.loads(queue("stats Q --json").stdout)["ready"] == 1
 
 
 @pytest.mark.long

@@ -307,3 +307,41 @@ def test_polling_skips_a_foreign_message_and_keeps_it_as_a_dead_letter(url, mk, 
 
     (letter,) = wait_until(mk.queue(key).dead.list)
     assert letter.reason.startswith("the message cannot be decoded")
+
+
+def test_busy_channel_does_not_starve_another_one(url, key):
+    busy, quiet = queues_of(key, 2)
+    order = []
+
+    def on_message(message):
+        order.append(message.delivery_info["routing_key"])
+        message.ack()
+
+    with Connection(url) as connection:
+        publish(connection, [busy], 20)
+        publish(connection, [quiet], 2)
+        channels = [connection.channel(), connection.channel()]
+        for channel, queue, count in zip(channels, (busy, quiet), (20, 2), strict=True):
+            Consumer(channel, [queue], on_message=on_message, prefetch_count=count).consume()
+        for channel, count in zip(channels, (20, 2), strict=True):
+            assert not channel.has_delivered()
+            wait_until(lambda channel=channel, count=count: len(channel._prefetcher._buffer) == count)
+        for _ in range(4):
+            connection.drain_events(timeout=10)
+
+    assert sorted(order) == ["0", "0", "1", "1"]
+
+
+def test_lower_prefetch_limit_applies_at_once_and_get_finds_prefetched_messages(url, key, mk):
+    (queue,) = queues_of(key, 1)
+    with Connection(url) as connection:
+        publish(connection, [queue], 5)
+        with Consumer(connection.channel(), [queue], prefetch_count=5) as consumer:
+            consumer.channel.has_delivered()
+            wait_until(lambda: len(consumer.channel._prefetcher._buffer) == 5)
+            first = consumer.channel.basic_get(queue.name)
+
+            consumer.qos(prefetch_count=1)
+
+            wait_until(lambda: mk.queue(queue.name).stats()["in_flight"] == 1)
+            assert first.decode() == 0

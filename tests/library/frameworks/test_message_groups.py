@@ -1,6 +1,7 @@
 """Tests `mufakat_group`, the header or label with the message group of a Celery or taskiq task."""
 
 import asyncio
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
@@ -12,6 +13,7 @@ from taskiq.receiver import Receiver
 
 import mufakat.celery
 import mufakat.sync
+from mufakat._celery import early_tasks
 from mufakat.taskiq import MufakatBroker
 from tests.cluster.tools import wait_until
 from tests.library.adapters import Process
@@ -156,3 +158,16 @@ async def test_taskiq_keeps_the_group_in_a_retry_and_a_requeue_but_not_in_a_chil
     await broker.shutdown()
 
     assert [str(group)] * 3 + [None] == groups
+
+
+@pytest.mark.parametrize(("ahead_s", "state"), [(3_600, "delayed"), (-3_600, "in_flight")])
+def test_worker_returns_a_task_whose_naive_eta_is_ahead_without_using_an_attempt(app, node, key, ahead_s, state):
+    app.send_task("task", eta=(datetime.now(UTC) + timedelta(seconds=ahead_s)).replace(tzinfo=None))
+    handled = []
+
+    with Connection(url_of(node)) as connection, mufakat.sync.connect(node) as mk:
+        early_tasks._receive(app, handled.append, connection.default_channel.basic_get(key))
+        (shown,) = wait_until(lambda: mk.ask("queue.peek", {"queue": key, "state": state}, changes=False)["messages"])
+
+    assert len(handled) == shown["deliveries"] == (ahead_s < 0)
+    assert ahead_s < 0 or 3_000 < shown["due_in_s"] <= 3_600

@@ -139,11 +139,12 @@ def test_rate_needs_a_timer_only_while_a_message_waits_for_it(queue, scope):
 
     fill(queue, "a")
     assert (queue.machine.next_due_ms(), limited_by(queue)) == (queue.time_ms + 10_000, f"{scope}per_second")
+    assert queue.restored().machine.store.queues["q"].scopes.waiting_for_rate == bool(scope)
     queue.advance(10_000)
     assert (queue.machine.next_due_ms(), queue(Pop("q"))["ok"]) == (None, True)
 
     queue.advance(10_000)
-    assert queue.machine.used()["memory_bytes_max"] == 0
+    assert queue.machine.used()["memory_bytes_max"] == queue.machine.store.queues["q"].scopes.waiting_for_rate == 0
 
 
 @pytest.mark.parametrize("scope", ["", "group_"])

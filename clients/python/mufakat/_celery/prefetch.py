@@ -80,6 +80,14 @@ class Prefetcher:
                 return message
         return None
 
+    def next_of(self, queue: str) -> Message[Any] | None:
+        """Like `next`, for one queue."""
+        # The client's thread may append meanwhile, so iterate a copy.
+        message = next((each for each in self._buffer.copy() if each.queue == queue and not each.lost), None)
+        if message is not None:
+            self._buffer.remove(message)
+        return message
+
     def ask(self, capacity: int | None) -> None:
         """Sets the maximum number of unsettled messages. Raises `MufakatError` if access to a queue is denied.
 

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import Any
 
 from celery import bootsteps, signals
-
-from .routing import RoutingChannel
 
 
 class MufakatStep(bootsteps.Step):
@@ -15,21 +12,12 @@ class MufakatStep(bootsteps.Step):
         super().__init__(consumer, **options)
         # Imported late, because a program that only sends tasks does not need Celery's worker.
         from .bad_messages import keep_bad_messages
+        from .early_tasks import return_early_tasks
         from .warm_shutdown import finish_tasks_in_the_loop
 
         keep_bad_messages(consumer)
         finish_tasks_in_the_loop(consumer)
-        signals.task_received.connect(_start_if_due)
-
-
-def _start_if_due(request: Any, **_: Any) -> None:
-    """Keeps a due task out of Celery's timer, for which Celery raises its prefetch limit.
-
-    A node cannot return that credit. So another task would wait in a busy worker, and use up a delivery limit.
-    The task's own `request.eta` does not change.
-    """
-    if isinstance(request.message.channel, RoutingChannel) and request.eta and request.eta <= datetime.now(UTC):
-        request._eta = None
+        return_early_tasks(consumer)
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:

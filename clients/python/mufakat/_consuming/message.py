@@ -165,9 +165,9 @@ class Message(Generic[Payload]):
             fields = {"hold": scope_of(hold, "hold"), "delay": hold_seconds(delay, "delay")}
         return await self._end("queue.nack", {**fields, **_reason_field(reason)})
 
-    async def give_back(self) -> bool:
-        """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
-        return await self._end("queue.nack", {"unseen": True})
+    async def give_back(self, delay: float = 0.0) -> bool:
+        """Requeues an unprocessed message after `delay` seconds. This delivery does not count as an attempt."""
+        return await self._end("queue.nack", {"unseen": True, "delay": seconds(delay, "delay")})
 
     async def reject(self, *, reason: str | None = None) -> bool:
         """Moves the message to the dead letters. `reason` is stored with it."""

@@ -60,9 +60,9 @@ class Message(Generic[Payload]):
         """Requeues the message for redelivery after `delay` seconds; see `mufakat.Message.nack`."""
         return self._portal.run(self._message.nack(delay, reason=reason, hold=hold))
 
-    def give_back(self) -> bool:
+    def give_back(self, delay: float = 0.0) -> bool:
         """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
-        return self._portal.run(self._message.give_back())
+        return self._portal.run(self._message.give_back(delay))
 
     def reject(self, *, reason: str | None = None) -> bool:
         """Moves the message to the dead letters. `reason` is stored with it."""

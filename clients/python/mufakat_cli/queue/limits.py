@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 #: The settings that accept a rate such as `100/m`.
 RATES = ("per_second", "group_per_second")
 #: The limits that last until an operator or the end of a hold removes them. The others only slow deliveries down.
-STOPPING = frozenset({"paused", "hold", "group_paused", "group_hold"})
+_STOPPING = frozenset({"paused", "hold", "group_paused", "group_hold"})
 
 #: The request fields that all nodes must support.
 _FIELDS = frozenset({*RATES, "concurrency", "burst", "group_concurrency", "group_burst", "group", "reset", "hold"})
@@ -85,6 +85,12 @@ def limit_of(queue: Mapping[str, Any]) -> str | None:
         return "paused"
     limit: str | None = queue.get("limited_by")
     return None if limit == "group_concurrency" and not _has_limits(queue) else limit
+
+
+def is_stopped(queue: Mapping[str, Any]) -> bool:
+    """Returns True if a pause or a hold keeps the messages back, and no message group merely waits for its rate."""
+    limit = limit_of(queue)
+    return limit in _STOPPING and not (str(limit).startswith("group_") and queue.get("groups_waiting_for_rate"))
 
 
 def is_held_back(queue: Mapping[str, Any]) -> bool:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ..connection import PAGE_MAX
-from .limits import STOPPING, is_held_back, limit_of
+from .limits import is_held_back, is_stopped
 
 if TYPE_CHECKING:
     from mufakat import Client, Message, Queues
@@ -79,7 +79,7 @@ async def find_held_back(client: "Client", source: "Source") -> Mapping[str, Any
         # A prefix skips each dead-letter queue. Only its sources tell that it is one, and they may have any name.
         async for queue in _listed(client):
             found.pop(queue["settings"]["dead_letter_queue"], None)
-    return min(found.values(), key=lambda queue: limit_of(queue) in STOPPING, default=None)
+    return min(found.values(), key=is_stopped, default=None)
 
 
 async def _listed(client: "Client", **query: Any) -> AsyncGenerator[Mapping[str, Any]]:

@@ -34,7 +34,7 @@ from ..guard.guarded import Exit, Guarded
 from ..guard.pool import GuardPool
 from ..lock.running import KILL_SECONDS, add_signal_handlers
 from ..output import as_text, note, seconds, visible, warn
-from .limits import STOPPING, held_back, limit_of
+from .limits import held_back, is_stopped
 from .sets import find_held_back, queues_of
 
 #: Maximum time that one request waits for a message.
@@ -173,7 +173,7 @@ class Worker:
                 continue
             # A limited queue looks empty to a consumer.
             limited = await find_held_back(client, self._source)
-            if limited is None or limit_of(limited) in STOPPING:
+            if limited is None or is_stopped(limited):
                 self._stopped = limited
                 return None
             self._limited_wait_s = min(max(2 * self._limited_wait_s, TAKE_SECONDS_MIN), TAKE_SECONDS)
