@@ -16,8 +16,10 @@ from mufakat_server.services.queue.replicated.commands import (
     Cancel,
     ChangeDelay,
     Configure,
+    ConfigureGroup,
     Delete,
     Dequeue,
+    DequeueFromSet,
     Enqueue,
     EnqueueBatch,
     Extend,
@@ -32,9 +34,10 @@ from mufakat_server.services.queue.replicated.commands import (
     Reject,
     ReportDisk,
 )
-from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX
+from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX, QUEUES_PER_LIST_MAX
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
 
 #: Messages per queue. This exceeds the work limit of one entry, so a larger queue would cost no more.
@@ -389,6 +392,40 @@ def queues_are_idle() -> Ready:
     return Ready(group, after_ms=2 * DAY_MS)
 
 
+def limited() -> Group:
+    """Returns a state in which 2,500 message groups have two messages each, and every kind of limit."""
+    rates = {"per_second": 1_000_000, "group_per_second": 0.01}
+    return filled(
+        lambda number: (f"group-{number // 2}", "", False, b""), group_concurrency=2, concurrency=MANY, **rates
+    )
+
+
+def at_their_rate() -> Group:
+    group = limited()
+    deliver(group, MANY // 2, DAY_MS)
+    return group
+
+
+def many_queues() -> Group:
+    group = Group(QueueMachine)
+    for start in range(0, MANY, BATCH_MAX):
+        group.apply(EnqueueBatch(tuple((f"q{start + number}", b"1", 0, 0, 0) for number in range(BATCH_MAX))))
+    return group
+
+
+def take_from_a_new_list() -> Ready:
+    members = QueueSet.of_list([f"q{number}" for number in range(QUEUES_PER_LIST_MAX)])
+    return Ready(many_queues(), (DequeueFromSet(*members, max=BATCH_MAX),))
+
+
+def take_from_emptied_queues() -> Ready:
+    """Other consumers have emptied the queues, and the prefix has not noticed that yet."""
+    group = many_queues()
+    for number in range(MANY):
+        group.apply(Pop(f"q{number}"))
+    return Ready(group, (DequeueFromSet("q"),))
+
+
 CASES = (
     Case("put in 1,000 messages with all that they can have", (EnqueueBatch,), put_in_many),
     Case("put in 1,000 messages whose ids old ones have", (EnqueueBatch,), put_in_many_again),
@@ -399,6 +436,16 @@ CASES = (
     Case("take 1,000 messages of one group", (Dequeue,), take_many_of_one_group),
     Case("take as many messages as commands that share an entry may", (Dequeue,), take_in_one_entry),
     Case("receive as SQS clients that share an entry", (Receive,), receive_in_one_entry),
+    Case("take 1,000 messages of limited groups", (Dequeue,), lambda: Ready(limited(), (Dequeue("q", BATCH_MAX),))),
+    Case("take 1,000 messages from a new list of 20,000", (DequeueFromSet,), take_from_a_new_list),
+    Case("take from a prefix of 5,000 emptied queues", (DequeueFromSet,), take_from_emptied_queues),
+    Case(
+        "change the rate of 2,500 groups",
+        (Configure,),
+        lambda: Ready(at_their_rate(), (Configure("q", group_per_second=0.02),)),
+    ),
+    Case("pause a group", (ConfigureGroup,), lambda: Ready(limited(), (ConfigureGroup("q", "g", paused=True),))),
+    Case("2,500 groups open at the same time", (), lambda: Ready(at_their_rate(), after_ms=2 * MINUTE_MS)),
     Case("take a message where 5,000 are too old", (Dequeue,), take_where_all_are_too_old),
     Case("take a message after a purge of 2,500 that came back", (Dequeue,), take_after_a_purge),
     Case("pop a message where 5,000 are too old", (Pop,), pop_where_all_are_too_old),

@@ -32,8 +32,8 @@ UNKNOWN_LIST = "unknown_list"
 
 #: This many names of a list count as one unit of work. After enough units, the node lets other tasks run.
 NAMES_PER_WORK = 8
-#: The additional work of a delivery under limits.
-LIMITED_WORK = 4
+#: A delivery of a message group under limits uses this much of `expiry_budget`. So one entry has 500 of them.
+LIMITED_GROUP_COST = 2
 
 #: The message groups that are already in a batch and may add more messages to it (only with `several`).
 Groups = deque[tuple[Queue, str]]
@@ -76,8 +76,8 @@ class Dequeuer:
             messages.append(self._deliver(queue, message_id, message, due_ms, consumer, command.wall_ms))
             if context.version >= RUNNING_SINCE:
                 queue.running[message_id] = context.time_ms
-            if queue.scopes is not None:
-                self._count_for_limits(context, queue, message.group, groups)
+            if queue.scopes is not None and not self._count_for_limits(context, queue, message.group, groups):
+                break
             size += message.content_bytes
             if size >= DELIVERY_BYTES_MAX:
                 break
@@ -110,8 +110,8 @@ class Dequeuer:
             consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
             messages.append(self._deliver(queue, message_id, message, due_ms, consumer, 0))
             queue.running[message_id] = context.time_ms
-            if queue.scopes is not None:
-                self._count_for_limits(context, queue, message.group, groups)
+            if queue.scopes is not None and not self._count_for_limits(context, queue, message.group, groups):
+                break
             size += message.content_bytes
         context.spend(len(messages))
         return {"messages": messages} if messages else nothing_for(command)
@@ -173,10 +173,10 @@ class Dequeuer:
                 return taken
         return None
 
-    def _count_for_limits(self, context: ApplyContext, queue: Queue, group: str, groups: Groups) -> None:
-        """Call this after each delivery from a queue with `scopes`."""
+    def _count_for_limits(self, context: ApplyContext, queue: Queue, group: str, groups: Groups) -> bool:
+        """Call this after each delivery from a queue with `scopes`. Returns False if the entry has done enough."""
         store = self._store
-        context.spend(LIMITED_WORK)
+        store.expiry_budget -= LIMITED_GROUP_COST if group else 1
         store.limiter.count_delivery(queue, QUEUE, store.time_ms)
         if queue.ready > queue.held_up:
             store.limiter.admits(queue, QUEUE, store.time_ms)
@@ -187,6 +187,7 @@ class Dequeuer:
                 if groups and groups[-1] == (queue, group):
                     groups.pop()
                 store.activate_groups(context)
+        return store.expiry_budget > 0
 
     def _deliver(
         self, queue: Queue, message_id: int, message: Message, due_ms: int, consumer: Consumer | None, wall_ms: int

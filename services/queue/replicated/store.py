@@ -106,6 +106,7 @@ class QueueStore:
         #: True if the last entry did not delete all idle queues. The next entry continues.
         self.has_more_idle = False
         #: Number of expired messages that this entry may still drop. In older log versions, the limit is per command.
+        #: Deliveries under limits also use it up.
         self.expiry_budget = 0
         #: Message groups that may need a new active message (a dict as an ordered set).
         self.changed_groups: dict[tuple[Queue, str], None] = {}
