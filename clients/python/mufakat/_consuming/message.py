@@ -167,7 +167,8 @@ class Message(Generic[Payload]):
 
     async def give_back(self, delay: float = 0.0) -> bool:
         """Requeues an unprocessed message after `delay` seconds. This delivery does not count as an attempt."""
-        return await self._end("queue.nack", {"unseen": True, "delay": seconds(delay, "delay")})
+        later = {"delay": delay} if seconds(delay, "delay") else {}
+        return await self._end("queue.nack", {"unseen": True, **later})
 
     async def reject(self, *, reason: str | None = None) -> bool:
         """Moves the message to the dead letters. `reason` is stored with it."""
