@@ -68,18 +68,18 @@ class Bucket(Struct, frozen=True, order=True, gc=False):
         """Returns the number of deliveries that the rate allows now."""
         return (limit.capacity - self.used_at(limit, now_ms)) // TOKEN if limit.per_second else UNLIMITED
 
-    def opens_ms(self, limit: DeliveryLimit) -> int:
-        """Returns the time from which the rate and the hold allow a delivery."""
+    def next_token_ms(self, limit: DeliveryLimit) -> int:
+        """Returns the time from which the rate allows a delivery."""
         return self._refilled_ms(limit, limit.capacity - TOKEN)
 
     def ends_ms(self, limit: DeliveryLimit) -> int:
         """Returns the time from which this bucket equals a new one."""
-        return self._refilled_ms(limit, 0)
+        return max(self.held_until_ms, self._refilled_ms(limit, 0))
 
     def _refilled_ms(self, limit: DeliveryLimit, used_max: int) -> int:
         excess = min(self.used, limit.capacity) - used_max if limit.per_second else 0
         # The negations round the division up.
-        return max(self.held_until_ms, self.used_ms - (-excess // limit.refill) if excess > 0 else 0)
+        return self.used_ms - (-excess // limit.refill) if excess > 0 else 0
 
 
 class BucketTimers:

@@ -98,11 +98,19 @@ class Limiter:
     def admits(self, queue: Queue, group: str, now_ms: int) -> bool:
         """Call this if a message waits for the scope. Returns True if it is open. Sets a timer if time opens it."""
         obstacle, bucket = obstacle_of(queue, group, now_ms), bucket_of(queue, group)
-        if obstacle in ("hold", "per_second"):
-            self._put(queue, replace(bucket, due_ms=bucket.opens_ms(limit_of(queue, group)), is_blocking=True))
-        elif bucket.is_blocking:
-            self.settle(queue, bucket, now_ms)
+        if obstacle == "hold":
+            self._put(queue, replace(bucket, due_ms=bucket.held_until_ms, is_blocking=True))
+        elif obstacle == "per_second":
+            due_ms = bucket.next_token_ms(limit_of(queue, group))
+            self._put(queue, replace(bucket, due_ms=due_ms, held_until_ms=0, is_blocking=True))
+        else:
+            self.stop_timer(queue, group, now_ms)
         return obstacle is None
+
+    def stop_timer(self, queue: Queue, group: str, now_ms: int) -> None:
+        """Call this if no message of the scope waits for a time."""
+        if (bucket := bucket_of(queue, group)).is_blocking:
+            self.settle(queue, bucket, now_ms)
 
     def count_delivery(self, queue: Queue, group: str, now_ms: int) -> None:
         limit, bucket = limit_of(queue, group), bucket_of(queue, group)

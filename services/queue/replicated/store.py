@@ -452,6 +452,8 @@ class QueueStore:
             groups = queue.groups
             waiting = None if groups is None else groups.ready_of(group)
             if groups is None or waiting is None or waiting.active:
+                if queue.scopes is not None:
+                    self.limiter.stop_timer(queue, group, self.time_ms)
                 continue
             if queue.scopes is None:
                 if not groups.is_free(group, waiting):

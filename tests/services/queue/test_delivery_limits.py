@@ -147,6 +147,23 @@ def test_rate_needs_a_timer_only_while_a_message_waits_for_it(queue, scope):
     assert queue.machine.used()["memory_bytes_max"] == queue.machine.store.queues["q"].scopes.waiting_for_rate == 0
 
 
+def test_group_waits_for_its_rate_from_the_end_of_its_hold_until_its_last_message_is_removed(queue):
+    def waiting_groups():
+        return queries.describe(queue.machine.store, "q", queue.time_ms)["groups_waiting_for_rate"]
+
+    queue(Configure("q", group_per_second=0.001))
+    fill(queue, "aa")
+    taken(queue)
+    queue(Nack(1, delay_ms=1_000, hold="group"))
+    assert waiting_groups() == 0
+
+    queue.advance(1_000)
+    assert waiting_groups() == 1
+
+    queue(Cancel((1, 2)))
+    assert (waiting_groups(), queue.machine.next_due_ms()) == (0, None)
+
+
 @pytest.mark.parametrize("scope", ["", "group_"])
 def test_changed_rate_applies_at_once(queue, scope):
     queue(Configure("q", group_concurrency=0, **{f"{scope}per_second": 1_000}))

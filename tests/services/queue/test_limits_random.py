@@ -5,8 +5,9 @@ from itertools import product
 
 import pytest
 
-from mufakat_server.services.queue.replicated import commands, limiting
+from mufakat_server.services.queue.replicated import commands, limiting, queries
 from mufakat_server.services.queue.replicated.events import READY_TOPIC
+from mufakat_server.services.queue.replicated.limiter import obstacle_of
 from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.services.queue.driver import Driver
 from tests.services.queue.limits_model import LimitsModel
@@ -51,14 +52,21 @@ def random_command(rng, store):
         return rng.choice((commands.Dequeue(queue, **options), commands.Receive(queue, **options), of_set, of_set))
     if kind < 0.62:
         return commands.Pop(queue)
-    if kind < 0.82:
+    if kind < 0.78:
         return commands.Ack(message_id)
+    if kind < 0.82:
+        return commands.Cancel((rng.choice(sorted(id for id, _ in store.messages.items()) or [0]),))
     if kind < 0.92:
         delay_ms = rng.choice((0, 0, 200, 900))
         return rng.choice((commands.Nack, commands.Nack, commands.Reject))(
             message_id, delay_ms=delay_ms, hold=rng.choice(("", "group", "queue")) if delay_ms else ""
         )
     return random_change(rng)
+
+
+def is_waiting_for_rate(queue, group, now_ms):
+    ready = queue.groups and queue.groups.ready_of(group)
+    return bool(ready) and not ready.active and obstacle_of(queue, group, now_ms) == "per_second"
 
 
 class History:
@@ -95,6 +103,9 @@ class History:
         assert all(machine.has_ready(each) == bool(ready) for each in SETS)
         self.asleep = set(QUEUES) - ready
         self.obstacles.update(self.model.obstacles(self.store, now_ms))
+        for queue in self.store.queues.values():
+            shown = queries.describe(self.store, queue.name, now_ms)["groups_waiting_for_rate"]
+            assert shown == sum(is_waiting_for_rate(queue, group, now_ms) for group in GROUPS[1:])
 
 
 @pytest.mark.long
