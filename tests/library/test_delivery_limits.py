@@ -118,6 +118,23 @@ async def test_hold_stops_its_scope_and_uses_an_attempt(cluster, mk, scope, at_o
 
 @pytest.mark.long
 @simulated
+async def test_hold_in_a_task_group_takes_effect(cluster, mk):
+    queue = mk.queue("q")
+    await queue.send(1)
+
+    async def slow_down(seconds):
+        raise Hold(seconds, "queue")
+
+    with pytest.raises(ExceptionGroup):
+        async with await queue.take(), asyncio.TaskGroup() as tasks:
+            tasks.create_task(slow_down(5))
+            tasks.create_task(slow_down(30))
+
+    assert 29 < (await queue.stats())["held_for_s"] <= 30
+
+
+@pytest.mark.long
+@simulated
 async def test_last_attempt_becomes_a_dead_letter_although_its_hold_is_rejected(cluster, mk, caplog):
     queue = mk.queue("q", retry=Backoff(max_attempts=1))
     await queue.send(1)

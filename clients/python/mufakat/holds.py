@@ -35,6 +35,13 @@ class Hold(Exception):
         return f"the {self.scope} must wait for {self.seconds:g} s"
 
 
+def hold_in(error: BaseException) -> Hold | None:
+    """Returns the error if it is a `Hold`, or the longest `Hold` in the errors of an `asyncio.TaskGroup`."""
+    if isinstance(error, ExceptionGroup):
+        return max(filter(None, map(hold_in, error.exceptions)), key=lambda each: each.seconds, default=None)
+    return error if isinstance(error, Hold) else None
+
+
 def hold_seconds(value: float, name: str) -> float:
     return _seconds(value, name, above=True, most=HOLD_SECONDS_MAX)
 

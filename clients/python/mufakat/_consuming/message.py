@@ -18,7 +18,7 @@ from .._isolation import Isolation
 from .._tasks import Body, is_failure
 from ..backoff import Backoff
 from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
-from ..holds import Hold, Scope, hold_seconds, scope_of
+from ..holds import Hold, Scope, hold_in, hold_seconds, scope_of
 
 #: Leaving a `with` block waits at most this long for the ack or nack. A slower request continues in the background.
 END_SECONDS = 2.0
@@ -203,8 +203,8 @@ class Message(Generic[Payload]):
             obstacle = self._settling and self._settling.obstacle
             self.has_succeeded = not obstacle
             end = self.fail(obstacle) if obstacle else self.ack()
-        elif isinstance(error, Hold):
-            end = self._hold(error)
+        elif hold := hold_in(error):
+            end = self._hold(hold)
         elif self.is_interrupted:
             end = self.give_back()
         elif is_failure(error):
