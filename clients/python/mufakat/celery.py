@@ -488,11 +488,13 @@ async def _reach(client: mufakat.Client) -> None:
 
 
 def _eta(message: Mapping[str, Any]) -> datetime | None:
-    """Returns the due time of a Celery task, or None if the task has no `eta` with a time zone."""
+    """Returns the due time of a Celery task, or None if the task has no `eta`."""
     try:
         due = datetime.fromisoformat(message["headers"].get("eta"))
     except (TypeError, ValueError):
         # A kombu program may use a header with this name for something else.
         return None
-    # Only the worker knows the time zone of a naive `eta`, so it sets the delay (`early_tasks`).
-    return None if due.tzinfo is None else due
+    if due.tzinfo is not None:
+        return due
+    # A Celery worker reads a naive `eta` as UTC, whatever its settings are.
+    return due.replace(tzinfo=UTC) if "task" in message["headers"] else None

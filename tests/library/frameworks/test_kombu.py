@@ -12,6 +12,7 @@ from uuid import NAMESPACE_DNS, uuid3
 import pytest
 from aiohttp import web
 from celery import Celery
+from celery.utils.time import maybe_make_aware
 from kombu import Connection, Consumer, Exchange, Message, Queue
 from kombu.exceptions import OperationalError
 
@@ -198,6 +199,18 @@ def test_the_eta_of_a_task_is_sent_as_a_date(app, monkeypatch):
     app.send_task("some", eta=eta - timedelta(days=1))
 
     assert [(each["at"], each["delay"]) for each in sent] == [(eta, 0), (None, 0)]
+
+
+@pytest.mark.parametrize("enable_utc", [True, False])
+def test_a_naive_eta_is_sent_as_the_date_that_a_worker_reads(app, monkeypatch, enable_utc):
+    sent = []
+    monkeypatch.setattr("mufakat.sync.Queue.send", lambda self, message, **options: sent.append(options["at"]))
+    app.conf.update(timezone="Asia/Jakarta", enable_utc=enable_utc)
+    eta = datetime.now(UTC).replace(tzinfo=None) + timedelta(hours=12)
+
+    app.send_task("some", eta=eta)
+
+    assert [maybe_make_aware(eta, app.conf.timezone)] == sent
 
 
 @pytest.mark.long

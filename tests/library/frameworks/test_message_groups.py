@@ -161,7 +161,9 @@ async def test_taskiq_keeps_the_group_in_a_retry_and_a_requeue_but_not_in_a_chil
 
 
 @pytest.mark.parametrize(("ahead_s", "state"), [(3_600, "delayed"), (-3_600, "in_flight")])
-def test_worker_returns_a_task_whose_naive_eta_is_ahead_without_using_an_attempt(app, node, key, ahead_s, state):
+def test_worker_returns_an_early_task_without_using_an_attempt(app, node, key, monkeypatch, ahead_s, state):
+    # Release 0.3.0 sends a naive `eta` without a delay.
+    monkeypatch.setattr("mufakat.celery._eta", lambda _: None)
     app.send_task("task", eta=(datetime.now(UTC) + timedelta(seconds=ahead_s)).replace(tzinfo=None))
     handled = []
 

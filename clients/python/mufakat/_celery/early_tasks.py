@@ -1,7 +1,8 @@
 """Keeps the tasks with an `eta` out of the timer of a Celery worker.
 
 Celery raises its prefetch limit for each task in that timer, and the task stays in flight. Enough such tasks would
-fill the subscription and stop the worker. A task arrives early if its `eta` is naive: only the worker knows its zone.
+fill the subscription and stop the worker. A task arrives early if its `eta` exceeds the longest delay, or if an older
+version of the library has sent it with a naive `eta`.
 """
 
 from __future__ import annotations
