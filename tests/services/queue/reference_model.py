@@ -342,12 +342,14 @@ class ReferenceQueues:
     def on_redrive(self, now_ms: int, command: commands.Redrive) -> dict[str, Any]:
         dead = [m for m in self.messages if m["queue"] == command.queue and m["state"] == "dead"]
         dead = [m for m in dead if not command.ids or m["id"] in command.ids]
-        before_id = self.next_id
-        for message in sorted(dead, key=lambda m: m["id"]):
-            message.update(receipt=0, deliveries=0, failure=(), expires=0, first_ms=0)
-            message.update(arrived=now_ms, since=now_ms)
+        result = {"ok": True, "moved": len(dead), "more": False, "before_id": self.next_id}
+        fresh = {"receipt": 0, "deliveries": 0, "failure": (), "expires": 0, "first_ms": 0}
+        for moved, message in enumerate(sorted(dead, key=lambda m: m["id"])):
+            if limit := self._exceeded_limit(message | fresh):
+                return result | {"moved": moved, "limit": limit}
+            message.update(fresh, arrived=now_ms, since=now_ms)
             self._requeue(message)
-        return {"ok": True, "moved": len(dead), "more": False, "before_id": before_id}
+        return result
 
     def on_change_delay(self, now_ms: int, command: commands.ChangeDelay) -> dict[str, Any]:
         if command.queue not in self.settings:
@@ -488,7 +490,7 @@ class ReferenceQueues:
         to = self.settings[queue]["dead_letter_queue"]
         anew = {"first_ms": 0, "receipt": 0, "deliveries": 0}
         moved = {**message, **anew, "queue": to, "source": queue}
-        if to in self.settings and to != queue and self._has_room(moved):
+        if to in self.settings and to != queue and not self._exceeded_limit(moved):
             message.update(moved, expires=0, arrived=now_ms)
             self._requeue(message)
 
@@ -498,11 +500,13 @@ class ReferenceQueues:
             self.next_id += 1
         self._make_ready(message)
 
-    def _has_room(self, new: dict[str, Any]) -> bool:
-        """Returns True if the message fits within the limits of its queue."""
+    def _exceeded_limit(self, new: dict[str, Any]) -> str | None:
+        """Returns the limit of its queue that the message would exceed, or None."""
         there = [m for m in self.messages if m["queue"] == new["queue"] and m["state"] != "dead"]
         settings, size = self.settings[new["queue"]], sum(map(self._bytes, [*there, new]))
-        return len(there) < settings["max_messages"] and size <= settings["max_bytes"]
+        if len(there) >= settings["max_messages"]:
+            return "max_messages"
+        return "max_bytes" if size > settings["max_bytes"] else None
 
     def _ready(self, queue: str) -> list[dict[str, Any]]:
         ready = [m for m in self.messages if m["queue"] == queue and m["state"] == "ready" and m["in_line"]]
