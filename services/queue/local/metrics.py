@@ -3,8 +3,8 @@
 Clients can create any number of queues, but the number of time series must stay limited. So only some queues get
 their own label, and the rest are summed up as `other`. A scrape request can list the queues that it wants labelled.
 By default the queues that had a message first are labelled, so that no queue takes the label away from another. A
-queue that never had a message, such as one in which Celery stores bindings, gets no label.
-The module `worst_queues` names the worst of the rest.
+queue that never had a message, such as one in which Celery stores bindings, gets no label unless the alert for
+its dead letters needs one. The module `worst_queues` names the worst of the rest.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -108,7 +108,13 @@ def unlabelled(store: QueueStore) -> list[Queue]:
 
 
 def _used(store: QueueStore) -> Iterator[Queue]:
-    return (queue for queue in store.queues.values() if queue.counters.enqueued)
+    return (queue for queue in store.queues.values() if queue.counters.enqueued or _keeps_no_dead_letters(queue))
+
+
+def _keeps_no_dead_letters(queue: Queue) -> bool:
+    """Only a rise of its counter shows the failures of such a queue, so Prometheus must first have seen the 0."""
+    settings = queue.settings
+    return bool(settings.dead_letter_queue) or not (settings.max_dead and settings.max_dead_bytes)
 
 
 def _labelled(store: QueueStore, is_full: bool) -> Iterator[str]:

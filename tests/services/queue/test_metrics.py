@@ -80,6 +80,13 @@ def test_queue_without_a_first_message_gets_no_label_and_takes_none_away(queue):
     assert measured(queue.restored()) == measured(queue)
 
 
+@pytest.mark.parametrize("setting", [{"dead_letter_queue": "failed"}, {"max_dead": 0}, {"max_dead_bytes": 0}])
+def test_queue_that_keeps_no_dead_letters_has_their_counter_before_its_first_message(queue, setting):
+    queue(Configure("q", **setting))
+
+    assert measured(queue)["mufakat_queue_dead_lettered_total"] == {"q": 0, OTHER_QUEUES: 0}
+
+
 def test_queue_keeps_its_label_while_it_exists(crowded):
     """Clients choose the names, so the number of series has a limit. A newer queue gets a label when one is free."""
     before = measured(crowded)["queue_depth"]
