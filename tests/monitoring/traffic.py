@@ -13,6 +13,9 @@ from tests.cluster.tools import ask
 PAUSE_SECONDS, SEND_SECONDS = 0.02, 0.3
 LOCKS, PROGRAMS, LINES = 3, 6, 12
 HOLD_SECONDS = 0.03
+QUEUES = ("mail", "orders", "exports")
+#: The rate limit of `exports`. Its messages arrive a little faster.
+EXPORTS_PER_SECOND = 2
 
 
 @contextmanager
@@ -42,11 +45,13 @@ def background_traffic(ports: Sequence[int]) -> Iterator[None]:
             ask_from(program + count + 1, "/lock/release", body)
 
     def send(program: int, count: int) -> None:
-        ask_from(count, "/queue/push", {"queue": ("mail", "orders")[program % 2], "payload": {"number": count}})
+        if QUEUES[program] == "exports":
+            ask_from(count, "/queue/config", {"queue": "exports", "per_second": EXPORTS_PER_SECOND})
+        ask_from(count, "/queue/push", {"queue": QUEUES[program], "payload": {"number": count}})
         is_over.wait(SEND_SECONDS)
 
     def receive(program: int, count: int) -> None:
-        message = ask_from(count, "/queue/deq", {"queue": ("mail", "orders")[program % 2], "wait": 1})
+        message = ask_from(count, "/queue/deq", {"queue": QUEUES[program], "wait": 1})
         if message["ok"]:
             ask_from(count, "/queue/ack", {"msg_id": message["msg_id"], "receipt": message["receipt"]})
 
@@ -59,7 +64,7 @@ def background_traffic(ports: Sequence[int]) -> Iterator[None]:
 
     threads = [
         threading.Thread(target=repeat, args=(step, program), daemon=True)
-        for step, programs in ((take_a_lock, PROGRAMS), (send, 2), (receive, 2), (use_the_cache, 2))
+        for step, programs in ((take_a_lock, PROGRAMS), (send, 3), (receive, 3), (use_the_cache, 2))
         for program in range(programs)
     ]
     for thread in threads:
