@@ -136,6 +136,7 @@ class SourceBody(Struct, forbid_unknown_fields=True):
     """Give at most one of `queue`, `queues` and `prefix`."""
 
     NOT_BOTH: ClassVar = (("queue", "queues"), ("queue", "prefix"), ("queues", "prefix"))
+    NEEDS: ClassVar = (("strict", "queues"),)
 
     queue: Annotated[Name | UnsetType, Meta(description="default: `default`")] = UNSET
     queues: (

@@ -206,13 +206,15 @@ def _description(service: str, name: str, special: str) -> str:
 
 
 def _rules(kind: type[Struct], properties: Mapping[str, Schema]) -> Iterator[Schema]:
-    """Yields the rules for fields that exclude each other, or of which exactly one is required."""
+    """Yields the rules for fields that exclude or need each other, or of which exactly one is required."""
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
     for choice in choices_in(kind):
         given = [_given(properties, name) for name in choice]
         yield {"not": {"allOf": given}} if may_be_left_out(fields[choice[0]]) else {"oneOf": given}
     for both in getattr(kind, "NOT_BOTH", ()):
         yield {"not": {"allOf": [_given(properties, name) for name in both]}}
+    for name, needed in getattr(kind, "NEEDS", ()):
+        yield {"not": {"allOf": [_given(properties, name), {"not": _given(properties, needed)}]}}
 
 
 def _given(properties: Mapping[str, Schema], name: str) -> Schema:
