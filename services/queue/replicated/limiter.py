@@ -97,10 +97,12 @@ class Limiter:
 
     def admits(self, queue: Queue, group: str, now_ms: int) -> bool:
         """Call this if a message waits for the scope. Returns True if it is open. Sets a timer if time opens it."""
-        obstacle, bucket = obstacle_of(queue, group, now_ms), bucket_of(queue, group)
+        obstacle = obstacle_of(queue, group, now_ms)
         if obstacle == "hold":
+            bucket = bucket_of(queue, group)
             self._put(queue, replace(bucket, due_ms=bucket.held_until_ms, is_blocking=True))
         elif obstacle == "per_second":
+            bucket = bucket_of(queue, group)
             due_ms = bucket.next_token_ms(limit_of(queue, group))
             self._put(queue, replace(bucket, due_ms=due_ms, held_until_ms=0, is_blocking=True))
         else:
