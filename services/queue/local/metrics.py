@@ -2,9 +2,8 @@
 
 Clients can create any number of queues, but the number of time series must stay limited. So only some queues get
 their own label, and the rest are summed up as `other`. A scrape request can list the queues that it wants labelled.
-By default the queues that had a message first are labelled, so that no queue takes the label away from another. A
-queue that never had a message, such as one in which Celery stores bindings, gets no label unless the alert for
-its dead letters needs one. The module `worst_queues` names the worst of the rest.
+By default the labels follow the order of first use, so that a new queue never takes the label of an existing one.
+The module `worst_queues` names the worst of the rest.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -102,17 +101,21 @@ class QueueMetrics:
 
 def unlabelled(store: QueueStore) -> list[Queue]:
     """Returns the queues that are summed up as `other` if a scrape names no queue. Omits those that have nothing to
-    report: queues that never had a message, and idle queues that have lost their label."""
+    report: unused queues, and idle queues that have lost their label."""
     queues = list(_used(store))
     return [queue for queue in queues[:QUEUE_LABELS_MAX] if queue.name == OTHER_QUEUES] + queues[QUEUE_LABELS_MAX:]
 
 
 def _used(store: QueueStore) -> Iterator[Queue]:
+    """Omits the queues that never had a message, such as those in which Celery stores bindings.
+
+    A queue that keeps no dead letters counts from the start. Its alert depends on a counter, and Prometheus detects
+    the first failure only if it has scraped that counter at 0.
+    """
     return (queue for queue in store.queues.values() if queue.counters.enqueued or _keeps_no_dead_letters(queue))
 
 
 def _keeps_no_dead_letters(queue: Queue) -> bool:
-    """Only a rise of its counter shows the failures of such a queue, so Prometheus must first have seen the 0."""
     settings = queue.settings
     return bool(settings.dead_letter_queue) or not (settings.max_dead and settings.max_dead_bytes)
 
