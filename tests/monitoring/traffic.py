@@ -45,8 +45,6 @@ def background_traffic(ports: Sequence[int]) -> Iterator[None]:
             ask_from(program + count + 1, "/lock/release", body)
 
     def send(program: int, count: int) -> None:
-        if QUEUES[program] == "exports":
-            ask_from(count, "/queue/config", {"queue": "exports", "per_second": EXPORTS_PER_SECOND})
         ask_from(count, "/queue/push", {"queue": QUEUES[program], "payload": {"number": count}})
         is_over.wait(SEND_SECONDS)
 
@@ -62,9 +60,11 @@ def background_traffic(ports: Sequence[int]) -> Iterator[None]:
         for node in range(len(ports)):
             ask_from(node, "/cache/get", {"key": key})
 
+    assert ask_from(0, "/queue/config", {"queue": "exports", "per_second": EXPORTS_PER_SECOND})["ok"]
+    clients = ((take_a_lock, PROGRAMS), (send, len(QUEUES)), (receive, len(QUEUES)), (use_the_cache, 2))
     threads = [
         threading.Thread(target=repeat, args=(step, program), daemon=True)
-        for step, programs in ((take_a_lock, PROGRAMS), (send, 3), (receive, 3), (use_the_cache, 2))
+        for step, programs in clients
         for program in range(programs)
     ]
     for thread in threads:
