@@ -157,6 +157,11 @@ def test_limits_hold_and_are_reached_while_the_leader_is_killed_twice(tmp_path):
         record, delivered = node_folder(cluster.surroundings, witness) / FILE, count("delivered_total")
         wait_until(lambda: record.read_text().count(" jobs ") >= 2 * delivered)
 
+    check_records(record, jobs, sent=sent, delivered=delivered, windows=windows, killed=killed)
+
+
+def check_records(record, jobs, *, sent, delivered, windows, killed):
+    """Prints and checks the figures. `record` is the file of the witness node, and `jobs` is that of the workers."""
     rows = (line.split() for line in record.read_text().splitlines() if " jobs " in line)
     changes = [Change(int(step), int(ms), float(seconds), customer) for step, ms, seconds, _, customer in rows]
     starts = [each for each in changes if each.step > 0]
