@@ -43,6 +43,7 @@ def printed(result: Result) -> str:
 
 def shell(node: str, script: str) -> subprocess.CompletedProcess[str]:
     environ = {"PATH": f"{BIN}:{os.environ['PATH']}", "HOME": os.environ["HOME"], "MUFAKAT_NODES": node}
+    environ["MUFAKAT_HOME"] = os.environ["MUFAKAT_HOME"]
     return subprocess.run(["bash", "-e", "-c", script], env=environ, capture_output=True, text=True, check=False)
 
 
