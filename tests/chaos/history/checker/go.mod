@@ -1,0 +1,5 @@
+module mufakat/tests/chaos/history/checker
+
+go 1.23
+
+require github.com/anishathalye/porcupine v1.3.1
