@@ -212,9 +212,12 @@ def _prepare_sickness(home: Path, number: int) -> tuple[str, ...]:
 
 @contextmanager
 def faulty_nodes(
-    first_port: int, redis_ports: Sequence[int] = (), **environ: str
+    first_port: int, redis_ports: Sequence[int] = (), wrapper: Sequence[str] = (), **environ: str
 ) -> Iterator[tuple[Nodes, Networks | None]]:
-    """Runs three ready nodes. If the host permits network namespaces, the nodes can also be partitioned."""
+    """Runs three ready nodes. If the host permits network namespaces, the nodes can also be partitioned.
+
+    `wrapper` is a Python file with its arguments. It gets the node's command after them, and must run it.
+    """
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mufakat-chaos-")))
         networks: Networks | None = None
@@ -225,7 +228,7 @@ def faulty_nodes(
         hosts = networks.hosts if networks else ("127.0.0.1",) * 3
         addresses = [(host, first_port + number) for number, host in enumerate(hosts)]
         namespaces = networks.prefixes if networks else [()] * 3
-        prefixes = [(*each, *_prepare_sickness(home, number)) for number, each in enumerate(namespaces)]
+        prefixes = [(*each, *_prepare_sickness(home, number), *wrapper) for number, each in enumerate(namespaces)]
         nodes = Nodes(home, addresses, prefixes=prefixes, redis_ports=redis_ports, **environ)
         stack.callback(nodes.stop_all)
         nodes.start_all()
