@@ -68,6 +68,12 @@ def _without_pytest_options() -> None:
 
 
 @pytest.fixture(scope="session", autouse=True)
+def _without_a_local_cluster(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """The README runs `make up` before `make test`. No command of a test may find that cluster in the checkout."""
+    os.environ["MUFAKAT_HOME"] = str(tmp_path_factory.getbasetemp() / "unused-home")
+
+
+@pytest.fixture(scope="session", autouse=True)
 def _forked_nodes() -> None:
     local.spawn = forks.spawn
 
