@@ -22,12 +22,15 @@ class Bounds:
     remote: bool = False
 
 
-#: A search with all features does not fit in memory, so each of these combines a few of them.
+#: A search with all features would be far too large, so each of these combines a few of them.
 BOUNDS = {
     "two_keys": Bounds(keys=2, entries=2, sharers=1, remote=True),
     "sharers": Bounds(entries=3, sharers=3),
     "election": Bounds(keys=2, sharers=1, elections=1, drift=True),
     "election_sharers": Bounds(entries=2, sharers=1, elections=1),
+    "election_reads": Bounds(entries=2, elections=1, remote=True),
+    "election_removals": Bounds(elections=1, drift=True, aging=True),
+    "election_restart": Bounds(sharers=1, elections=1, restarts=1, lag=True),
     "two_elections": Bounds(elections=2, lag=True),
     "slow_messages": Bounds(elections=1, lease=2, drift=True, delays=True),
     "restart": Bounds(entries=2, sharers=1, restarts=1, drift=True),
