@@ -22,7 +22,7 @@ COPIED_SETTINGS = ("user.name", "user.email", "user.signingkey", "gpg.format", "
 #: Nightly tests are skipped without these programs, and their part would still count as passed.
 TOOLS = (
     "chromium", "go", "haproxy", "java", "kubectl", "nginx", "node", "php", "promtool", "pwsh", "redis-server",
-    "ruby",
+    "ruby", "spin",
 )  # fmt: skip
 
 

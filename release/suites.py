@@ -1,7 +1,7 @@
 """Runs the test suites of a release, and remembers those that have passed, so that a release can resume.
 
-The suites take hours. A nightly part stays valid while the shipped code is the same, so a corrected test or page does
-not repeat them all. `.ci/run` stays valid only while all files are the same.
+The suites take hours. A nightly part or the soak test stays valid while the shipped code is the same, so a corrected
+test or page does not repeat them all. `.ci/run` stays valid only while all files are the same.
 """
 
 import hashlib
@@ -15,7 +15,7 @@ from pathlib import Path
 from release.commands import ReleaseError, run, run_visibly
 from release.repository import RESULTS, Plan
 
-GATE = ".ci/run"
+SOAK, GATE = "soak", ".ci/run"
 #: No package or image runs the files at these paths.
 NOT_SHIPPED = ("tests", "bench", "docs", ".github", "README.md", "CHANGELOG.md")
 
@@ -32,7 +32,7 @@ def suites_of(source: Path) -> list[Suite]:
     """Returns the suites in order. The gate is last, because the correction of any failure invalidates it."""
     parts = json.loads(run(sys.executable, "-m", "tests.nightly", "--list", cwd=source))
     nightly = [Suite(part, ("make", "test-nightly", f"PART={part}"), NOT_SHIPPED) for part in parts]
-    return [*nightly, Suite(GATE, (GATE,))]
+    return [*nightly, Suite(SOAK, ("make", SOAK), NOT_SHIPPED), Suite(GATE, (GATE,))]
 
 
 def run_suites(plan: Plan, source: Path, base: str, names: Sequence[str] = ()) -> dict[str, str]:

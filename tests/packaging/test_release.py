@@ -185,8 +185,10 @@ def test_parts_that_ran_in_advance_make_no_release_and_are_not_repeated(clone, m
     assert ["two", "one", "gate"] == ran.read_text().split()
 
 
-def test_a_release_runs_every_nightly_part_and_the_gate():
-    assert [*nightly.PARTS, GATE] == [suite.name for suite in suites_of(ROOT)]
+def test_a_release_runs_every_nightly_part_the_whole_soak_and_the_gate():
+    commands = {suite.name: suite.command for suite in suites_of(ROOT)}
+
+    assert ([*nightly.PARTS, "soak", GATE], ("make", "soak")) == ([*commands], commands["soak"])
 
 
 def test_a_rehearsal_runs_no_suite_and_leaves_only_its_folder(clone, monkeypatch, capsys):
