@@ -80,9 +80,9 @@ def test_a_call_may_raise_only_the_expected_errors(error, is_wrong):
     assert (bool(wrong), calls.done.total()) == (is_wrong, 0)
 
 
-@pytest.mark.parametrize(("leak_per_minute", "passed"), [(0, True), (0.1, True), (0.25, False), (2, False)])
+@pytest.mark.parametrize(("leak_per_minute", "passed"), [(0, True), (0.3, True), (0.8, False), (2, False)])
 def test_usage_may_grow_at_first_follow_the_backlog_and_have_short_peaks(leak_per_minute, passed):
-    """A leak of 0.25 MiB per minute stays below the limit for the last period, but shows in every period."""
+    """A leak of 0.8 MiB per minute stays below the limit for the last period, but shows in every period."""
 
     def usage(now):
         backlog = 100 - abs(now % PERIOD_SECONDS - 300) / 3

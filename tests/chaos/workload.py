@@ -8,8 +8,8 @@ import math
 import random
 import time
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from itertools import count, islice, product
 from typing import Any
@@ -81,6 +81,7 @@ class Workload:
         self._random = random.Random(seed)
         self._began_s = time.monotonic()
         self._is_running = True
+        self._is_draining = False
         self._numbers = count()
         self._recent: deque[int] = deque(maxlen=RECENT_VALUES)
         self._old: deque[int] = deque(maxlen=OLD_VALUES)
@@ -113,6 +114,18 @@ class Workload:
     def stalled(self, seconds: float) -> list[str]:
         """Returns the operations that have made no progress for this time."""
         return [what for what, at_s in self._progress_s.items() if time.monotonic() - at_s > seconds]
+
+    @asynccontextmanager
+    async def without_backlog(self, seconds_max: float) -> AsyncIterator[None]:
+        """Pauses the senders until the block ends. The block begins when all messages are consumed."""
+        self._is_draining = True
+        until = time.monotonic() + seconds_max
+        while self.backlog:
+            if time.monotonic() > until:
+                raise RuntimeError(f"{self.backlog:,} messages were not delivered within {seconds_max} s")
+            await asyncio.sleep(0.1)
+        yield
+        self._is_draining = False
 
     async def run(self, client: mufakat.Client, faults: Awaitable[object], drain_seconds_max: float) -> list[Verdict]:
         """Runs the programs until `faults` ends. Then drains the queues, and checks the final state with `client`."""
@@ -219,7 +232,7 @@ class Workload:
     async def send(self, client: Any, name: str) -> None:
         messages, phase_s = self.messages[name], self._phase_s
         planned = min(phase_s, self._period_s - phase_s) * BATCH / SEND_PAUSE_SECONDS
-        if messages.sent - messages.consumed > planned + BACKLOG_SLACK:
+        if self._is_draining or messages.sent - messages.consumed > planned + BACKLOG_SLACK:
             # On a busy host, the consumers fall behind. A backlog that grew in each period would look like a leak.
             self._note_progress(name, "send")
             return
@@ -235,8 +248,10 @@ class Workload:
         await client.subscribe(partial(self._on_message, name))
 
     async def receive(self, client: Any, name: str) -> None:
-        if self._is_running and self._phase_s < self._period_s / 2:
-            # The backlog grows on purpose.
+        messages = self.messages[name]
+        is_idle = messages.consumed >= messages.sent if self._is_draining else self._phase_s < self._period_s / 2
+        if self._is_running and is_idle:
+            # The backlog grows on purpose, or no message is left.
             self._note_progress(name, "receive")
             return
         with self.calls.watch(f"{name} receive", 1 + 2 * CALL_SECONDS):

@@ -17,11 +17,11 @@ from tests.chaos.history.queues import QueuePrograms
 from tests.chaos.history.recording import Recording
 from tests.chaos.history.schedule import FaultsForAnyUser, PlannedFault, inject_until
 from tests.chaos.history.sharing import Sharing
-from tests.chaos.soak.__main__ import SETTINGS as SOAK_SETTINGS
+from tests.chaos.soak.settings import GROUPS
+from tests.chaos.soak.settings import SETTINGS as SOAK_SETTINGS
 
 FIRST_PORT = 13_360
 REDIS_PORTS = (13_370, 13_371, 13_372)
-GROUPS = ("lock", "queue", "cache")
 SETTINGS = {
     **SOAK_SETTINGS,
     # The busy phases of the cache's programs exceed this value, and the quiet ones fall below a quarter of it.

@@ -8,13 +8,14 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter
 
 from tests.chaos.faults import Injected
+from tests.chaos.soak.leaks import MIB, Measurement
 from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample
 from tests.chaos.soak.schedule import KINDS, SURVIVOR
 
 COLORS = ("#0e7c86", "#d1770a", "#7b4fb0", "#c23b55")
 
 
-def draw(samples: Sequence[Sample], faults: Sequence[Injected], path: Path) -> None:
+def draw(samples: Sequence[Sample], heaps: Sequence[Measurement], faults: Sequence[Injected], path: Path) -> None:
     figure = Figure(figsize=(10, 10), layout="constrained")
     panels = figure.subplots(6, sharex=True, height_ratios=(1.8, 1.2, 2, 2, 2, 2.4))
     marks, backlog, *usages, latency = panels
@@ -31,7 +32,9 @@ def draw(samples: Sequence[Sample], faults: Sequence[Injected], path: Path) -> N
             values = [each.nodes[number].get(resource, math.nan) for each in samples]
             axes.plot(minutes, values, label=label, color=COLORS[number], lw=1.8 if number == SURVIVOR else 0.8)
         axes.set(ylabel=resource, ylim=(0, None))
-    usages[0].legend(loc="lower right", bbox_to_anchor=(1, 0.95), ncols=3, frameon=False)
+    kept = [each.seconds / 60 for each in heaps], [each.heap.kept / MIB for each in heaps]
+    usages[0].plot(*kept, "o--", label="node1, kept bytes", color=COLORS[SURVIVOR], markersize=4, clip_on=False)
+    usages[0].legend(loc="lower right", bbox_to_anchor=(1, 0.95), ncols=4, frameon=False)
     for name, color in zip(sorted({name for each in samples for name in each.latency}), COLORS, strict=False):
         typical, longest = zip(*(each.latency.get(name, (math.nan, math.nan)) for each in samples), strict=True)
         latency.plot(minutes, typical, label=name, color=color, linewidth=0.8)

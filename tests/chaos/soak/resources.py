@@ -21,8 +21,8 @@ FULL_SECONDS = 6 * PERIOD_SECONDS
 #: The usage of each resource, with the unit in its name. It is empty while the node is down.
 Usage = dict[str, float]
 MEMORY, DISK, FILES = "memory, MiB", "disk, MiB", "open files"
-#: The allowed growth, as a share of the usage in the third period.
-GROWTH_SHARES_MAX = {MEMORY: 0.03, DISK: 0.1, FILES: 0.1}
+#: The allowed growth, as a share of the usage in the third period. `leaks.py` has a much finer check of the memory.
+GROWTH_SHARE_MAX = 0.1
 #: A slow leak stays below that limit. It shows as a rise in every period, by more than this share of the limit.
 STEADY_SHARE_MAX = 1 / 6
 
@@ -69,7 +69,7 @@ def levels_off(samples: Sequence[Sample], number: int, resource: str) -> Verdict
     last_s = int(samples[-1].seconds) - PERIOD_SECONDS
     starts = [*range(WARM_UP_SECONDS, last_s - PERIOD_SECONDS + 1, PERIOD_SECONDS), last_s]
     periods = [_by_minute(samples, number, resource, start_s) for start_s in starts]
-    first, limit = periods[0], GROWTH_SHARES_MAX[resource]
+    first, limit = periods[0], GROWTH_SHARE_MAX
     growths = [median(each[minute] / first[minute] - 1 for minute in each.keys() & first.keys()) for each in periods]
     keeps_rising = all(later - earlier > STEADY_SHARE_MAX * limit for earlier, later in pairwise(growths))
     text = (

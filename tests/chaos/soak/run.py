@@ -4,6 +4,7 @@ import asyncio
 import random
 import time
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from statistics import median
 
 import mufakat
@@ -11,13 +12,13 @@ from bench.nodes import Nodes
 from bench.users import Address
 from tests.chaos.checkers import Verdict
 from tests.chaos.faults import Faults, ask
-from tests.chaos.soak import resources
+from tests.chaos.soak import leaks, resources
 from tests.chaos.soak.coverage import Coverage
 from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample
 from tests.chaos.soak.schedule import SURVIVOR, schedule
+from tests.chaos.soak.settings import CACHE_BYTES, GROUPS, set_limits
 from tests.chaos.workload import Workload
 
-GROUPS = ("lock", "queue", "cache")
 SAMPLE_SECONDS = 5
 #: Every operation must succeed at least once in this time.
 STALL_SECONDS_MAX = 30
@@ -25,41 +26,43 @@ STALL_SECONDS_MAX = 30
 KEY_SECONDS = 540
 DRAIN_SECONDS_MAX = 120
 ALIKE_SECONDS_MAX = 60
-#: The programs fill a cache of this size within three minutes.
-CACHE_BYTES = 64 << 20
-#: Older idempotency keys move to the archive. The default table never fills, so its size would follow the
-#: speed of the host.
-RECENT_KEYS = 15_000
 
 
 class Soak:
     def __init__(
-        self, nodes: Nodes, faults: Faults, addresses: Mapping[str, Sequence[Address]], seconds: int, seed: int
+        self,
+        nodes: Nodes,
+        faults: Faults,
+        addresses: Mapping[str, Sequence[Address]],
+        seconds: int,
+        seed: int,
+        probe_folder: Path,
     ) -> None:
         self._nodes = nodes
         self._seconds = seconds
         self._began_s = time.monotonic()
-        self.workload = Workload(addresses, seed, period_s=min(resources.PERIOD_SECONDS, seconds / 2))
+        self._period_s = min(resources.PERIOD_SECONDS, seconds / 2)
+        self._probe_folder = probe_folder
+        self.workload = Workload(addresses, seed, period_s=self._period_s)
         self.faults = faults
         self._schedule = schedule(seconds, faults.can_cut, random.Random(seed))
         self.samples: list[Sample] = []
+        self.heaps: list[leaks.Measurement] = []
         self._coverage = Coverage(nodes, is_full=seconds >= resources.FULL_SECONDS and len(addresses) > 1)
 
     def _clock(self) -> float:
         return time.monotonic() - self._began_s
 
     async def run(self) -> list[Verdict]:
-        assert await ask(self._nodes, 0, "/admin/limits", {"group": "cache", "limits": {"bytes_max": CACHE_BYTES}})
-        for group in GROUPS:
-            body = {"group": group, "limits": {"idempotency_keys_max": RECENT_KEYS}}
-            assert await ask(self._nodes, 0, "/admin/limits", body)
+        await set_limits(self._nodes)
         urls = ["http://{}:{}".format(*each) for each in self._nodes.addresses]
         async with mufakat.connect(urls, timeout=30) as client, asyncio.TaskGroup() as tasks:
             key = tasks.create_task(self._repeat_key(client.queue("keyed")))
             watch = tasks.create_task(self._watch())
+            heaps = tasks.create_task(self._measure_heaps())
             faults = tasks.create_task(self.faults.run(self._schedule, self._seconds))
             tasks.create_task(self._coverage.watch(until=faults))
-            queues = await self.workload.run(client, asyncio.wait([faults, watch]), DRAIN_SECONDS_MAX)
+            queues = await self.workload.run(client, asyncio.wait([faults, watch, heaps]), DRAIN_SECONDS_MAX)
         return [
             *queues,
             key.result(),
@@ -67,6 +70,7 @@ class Soak:
             *await self._check_cache(),
             *self._coverage.sicknesses(self.faults.done),
             *(self._check_log(node_id) for node_id in self._nodes.ids),
+            leaks.has_no_leak(self.heaps),
             *(resources.levels_off(self.samples, SURVIVOR, resource) for resource in (MEMORY, FILES)),
             *(resources.levels_off(self.samples, number, DISK) for number in range(len(self._nodes.ids))),
         ]
@@ -86,6 +90,14 @@ class Soak:
                 print(self._status(), flush=True)
         if self.workload.wrong:
             raise RuntimeError(f"a violation after {self._clock():.0f} s")
+
+    async def _measure_heaps(self) -> None:
+        for period in range(1, int(self._seconds / self._period_s) + 1):
+            end_s = period * self._period_s
+            await asyncio.sleep(end_s - self._clock())
+            async with self.workload.without_backlog(DRAIN_SECONDS_MAX):
+                self.heaps.append(await leaks.measure(self._nodes.processes[SURVIVOR].pid, self._probe_folder, end_s))
+            print(f"{self._clock():5.0f} s: node1 keeps {self.heaps[-1].heap.kept / leaks.MIB:.1f} MiB", flush=True)
 
     def _status(self) -> str:
         sample, calls = self.samples[-1], self.workload.calls

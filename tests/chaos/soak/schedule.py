@@ -20,8 +20,8 @@ SICK_SECONDS_MIN = 12
 FAULT_SECONDS, FAULT_SECONDS_MIN = 60, 15
 
 
-def schedule(seconds: float, can_cut: bool, chance: random.Random) -> Iterator[Fault]:
-    interval_s = min(FAULT_SECONDS, max(FAULT_SECONDS_MIN, seconds / 60))
+def schedule(seconds: float, can_cut: bool, chance: random.Random, interval_s: float = 0) -> Iterator[Fault]:
+    interval_s = interval_s or min(FAULT_SECONDS, max(FAULT_SECONDS_MIN, seconds / 60))
     kinds = shuffled_rounds([kind for kind in KINDS if kind != "partition" or can_cut], chance)
     for number in range(int(seconds / interval_s)):
         kind, at_s = next(kinds), (number + 0.25) * interval_s
