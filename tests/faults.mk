@@ -1,7 +1,8 @@
 # The targets that inject faults. The Makefile includes this file.
 
 .PHONY: sim sim-selftest sim-admission sim-shell sim-space sim-health sim-scaling sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
-.PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
+.PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak sim-soak
+.PHONY: check-history check-history-selftest check-leases
 
 ##@ faults: simulation, fuzzing, faults on real clusters
 
@@ -52,6 +53,18 @@ chaos-upgrade: $(DEV)  ## restart every node three times and check that no clien
 	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED)) \
 		$(if $(FROM),--release $(FROM))
 
-soak: $(DEV)  ## load all services for an hour, with a fault each minute: SECONDS=n SEED=n ONLY=protocol (partitions as root)
+soak: $(DEV)  ## load all services for an hour, with a fault each minute: SECONDS=n SEED=n ONLY=protocol LEAK=MiB (partitions as root)
 	@$(BIN)/python -m tests.chaos.soak $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) \
-		$(if $(ONLY),--only "$(ONLY)")
+		$(if $(ONLY),--only "$(ONLY)") $(if $(LEAK),--leak $(LEAK))
+
+sim-soak: $(DEV)  ## run the soak test in the simulator, and check that no type of object grows: CYCLES=n SEED=n
+	@$(BIN)/python -m tests.chaos.soak.simulated $(if $(CYCLES),--cycles $(CYCLES)) $(if $(SEED),--seed $(SEED))
+
+check-history: $(DEV)  ## let Porcupine check 200,000 operations of real nodes under 50 faults: SECONDS=n SEED=n (needs Go)
+	@$(BIN)/python -m tests.chaos.history $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
+
+check-history-selftest: $(DEV)  ## plant three bugs in real nodes, and check that Porcupine rejects their histories: SEED=n
+	@$(BIN)/python -m tests.chaos.history --selftest $(if $(SEED),--seed $(SEED))
+
+check-leases: $(DEV)  ## let Spin search a model of the cache's read leases (needs spin and gcc)
+	@$(BIN)/python -m tests.lease_model
