@@ -79,6 +79,15 @@ def test_a_wrong_request_is_refused(clone, version, before, reason):
         plan_release(clone, version, is_rehearsal=False)
 
 
+def test_the_arguments_of_make_release_do_not_shorten_a_suite(monkeypatch):
+    for name in ("SECONDS", "CYCLES", "ONLY", "SEED", "LEAK"):
+        monkeypatch.setenv(name, "1")
+
+    commands = run("make", "--dry-run", "soak", "sim-soak", "check-history", cwd=ROOT)
+
+    assert ["soak", "soak.simulated", "history"] == re.findall(r"-m tests\.chaos\.([\w.]+)[\s\\]*$", commands, re.M)
+
+
 def test_only_a_real_release_needs_micromamba(clone, monkeypatch):
     monkeypatch.setenv("MAMBA", "missing-mamba")
 
