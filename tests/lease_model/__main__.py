@@ -7,6 +7,8 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from bench.program import interrupt_on_signals
+
 from . import spin
 from .searches import BOUNDS, SEARCHES, Search
 from .spin import Outcome, Result, SearchFailed
@@ -64,4 +66,8 @@ def _cpu_seconds() -> float:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    interrupt_on_signals()
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except KeyboardInterrupt:
+        sys.exit(130)

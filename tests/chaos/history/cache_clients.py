@@ -87,7 +87,8 @@ class RedisCache(Redis):
 
     async def write(self, operation: Operation) -> None:
         async with self._connected() as client:
-            operation.outcome = outcome_of(await client.set(operation.name, operation.value))
+            assert await client.set(operation.name, operation.value)
+            operation.outcome = "ok"
 
     async def swap(self, operation: Operation, version: int) -> None:
         """Redis has no versions, so it compares the value."""

@@ -96,6 +96,9 @@ class Recording:
         return f"{prefix}-{slot}-{int(self.now_ns / nanoseconds(NAME_SECONDS) + slot / slots)}"
 
     async def pause(self, mean_s: float) -> None:
+        # redis-py uses `asyncio.wait_for`, which can lose a cancellation before Python 3.12.
+        if asyncio.current_task().cancelling():
+            raise asyncio.CancelledError
         await asyncio.sleep(self.chance.uniform(0, 2 * mean_s))
 
     def add(self, operation: Operation) -> None:

@@ -66,8 +66,9 @@ def memos() -> list[Any]:
     """Returns the table of parsed HTTP heads, and our functions with an `lru_cache` that has a limit."""
     kind = type(functools.lru_cache(len))
     ours = [each for each in gc.get_objects() if type(each) is kind and each.__module__.startswith("mufakat_server.")]
-    heads = sys.modules["mufakat_server.common.net.http_connection"]._heads
-    return [heads, *(each for each in ours if each.cache_info().maxsize is not None)]
+    http = sys.modules["mufakat_server.common.net.http_connection"]
+    assert len(http._heads) <= http.HEADS_MAX
+    return [http._heads, *(each for each in ours if each.cache_info().maxsize is not None)]
 
 
 def _read_allocators() -> _Allocators:

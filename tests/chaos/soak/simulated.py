@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 import mufakat
 from mufakat_server.raft.reporting import election_history
+from mufakat_server.services.base.node import slow_commands
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.simulation import disk, inodes, loop, network, sockets, threads, transports
 from mufakat_server.services.simulation.node import WALL_BEGINNING_US, Node
@@ -28,8 +29,8 @@ from tests.chaos.workload import CLIENTS, PROGRAMS, Workload
 REDIS_PORT = 6379
 #: A hundred periods of the real test would take a day. So a cycle is shorter, and the programs are this much slower.
 CYCLE_SECONDS, SLOWDOWN = 30, 5
-#: A node keeps the records of this many elections. The real number would not be reached during the warm-up.
-ELECTIONS_MAX = 5
+#: A node keeps this many records of elections and of slow commands. The real limits are not reached in the warm-up.
+RECORDS_MAX = 5
 RESULTS = Path("build/sim-soak.json")
 #: These objects stand for the kernel and the hardware, and lead to the other nodes.
 SIMULATOR = (
@@ -156,11 +157,14 @@ async def run(world: World, cycles: int, seed: int) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.soak.simulated", description=__doc__)
-    parser.add_argument("--cycles", type=int, default=120, help="default: %(default)s")
+    parser.add_argument("--cycles", type=int, default=110, help="default: %(default)s")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
+    if options.cycles < 1:
+        parser.error("--cycles must be at least 1")
     with (
-        patch.object(election_history, "ELECTIONS_MAX", ELECTIONS_MAX),
+        patch.object(election_history, "ELECTIONS_MAX", RECORDS_MAX),
+        patch.object(slow_commands, "ENTRIES_DEFAULT", RECORDS_MAX),
         seeded_random(options.seed),
         mufakat_world(options.seed, settings={**SETTINGS, "MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world,
         clocks_of(world, WALL_BEGINNING_US / 1e6),

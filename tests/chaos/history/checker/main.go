@@ -6,6 +6,7 @@ package main
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"log"
 	"maps"
 	"os"
@@ -80,6 +81,9 @@ func read(path string) ([]operation, error) {
 		var o operation
 		if err := decoder.Decode(&o); err != nil {
 			return nil, err
+		}
+		if !slices.Contains([]string{succeeded, refused, unknown, notExecuted}, o.Outcome) {
+			return nil, fmt.Errorf("an operation has the invalid outcome %q", o.Outcome)
 		}
 		operations = append(operations, o)
 	}
