@@ -16,7 +16,7 @@ NOT_INHERITED = (
     "MUFAKAT_", "COMPOSE_", "GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE",
     "PYTEST_", "VIRTUAL_ENV", "MAKEFLAGS", "MAKELEVEL", "MFLAGS",
 )  # fmt: skip
-#: Variables with which a make target runs less than its whole suite. make also exports its arguments under these names.
+#: With these variables, a make target runs less than its whole suite. make exports its arguments as variables too.
 SUITE_OPTIONS = ("SECONDS", "CYCLES", "ONLY", "SEED", "SEEDS", "LEAK")
 
 COMMAND_SECONDS_MAX = 1800.0
