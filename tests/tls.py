@@ -21,10 +21,10 @@ from mufakat_server.common.net.tls_site import TlsSite
 class Authority:
     """A test certificate authority that writes its files into `folder`."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, trusted: trustme.CA | None = None) -> None:
         self.folder = folder
         self.ca = str(folder / "ca.pem")
-        self._trusted = trustme.CA()
+        self._trusted = trusted or trustme.CA()
         folder.mkdir(exist_ok=True)
         self._trusted.cert_pem.write_to_path(self.ca)
 
@@ -35,6 +35,10 @@ class Authority:
         made.private_key_pem.write_to_path(files.key)
         Path(files.cert).write_bytes(b"".join(each.bytes() for each in made.cert_chain_pems))
         return files
+
+    def intermediate(self, folder: Path) -> "Authority":
+        """Returns an authority that this one has signed. Its CA file has only its own certificate."""
+        return Authority(folder, self._trusted.create_child_ca())
 
     def forget_key_usage(self) -> None:
         """Rewrites the CA certificate without the key usage extension, as `openssl req -x509` creates it."""

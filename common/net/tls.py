@@ -19,6 +19,8 @@ HANDSHAKE_ROUNDS_MAX = 8
 #: OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the `ssl` module does not define.
 _IGNORE_TIME = ssl.VerifyFlags(0x200000)
 _NOTHING = ssl.VerifyFlags(0)
+#: With this flag, a chain may end at an intermediate CA of the CA file. Only Python 3.13 and later set it by default.
+_PARTIAL = ssl.VERIFY_X509_PARTIAL_CHAIN
 #: The fix for each of OpenSSL's X509_V_ERR codes that another CA file would not solve.
 _ADVICE = {
     9: "check the clocks of the nodes",
@@ -161,6 +163,8 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
         client = ssl.create_default_context(cafile=files.ca or None)
     # Debian's Python leaves the minimum version to the system configuration, and Debian 13 sets none.
     server.minimum_version = client.minimum_version = ssl.TLSVersion.TLSv1_2
+    server.verify_flags |= _PARTIAL
+    client.verify_flags |= _PARTIAL
     if files.ca:
         # Strict mode (default since Python 3.13) rejects a CA from `openssl req -x509`, which lacks a key usage.
         server.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -177,15 +181,18 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
         test_client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         with _as_tls_error("cert", files.cert):
             test_client.load_verify_locations(files.cert)
-        test_client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        test_client.verify_flags |= _PARTIAL
     expiries, distrust = _test_handshake(files, server, test_client, mutual_name, ignored), ""
-    # Check the time first. If the file has an expired and a renewed version of a CA, OpenSSL then takes the latter.
     try:
-        expiries = _test_handshake(files, server, client, mutual_name, _NOTHING)
+        _test_handshake(files, server, client, mutual_name, _NOTHING)
     except TlsError as error:
         distrust = str(error)
+    # Try the whole chain first, because other clients may need its root. Check the time first too. If the file has an
+    # expired and a renewed version of a CA, OpenSSL then takes the latter.
+    for toggled in (_PARTIAL, _PARTIAL | _IGNORE_TIME, _NOTHING, _IGNORE_TIME):
         with suppress(TlsError):
-            expiries = _test_handshake(files, server, client, mutual_name, _IGNORE_TIME)
+            expiries = _test_handshake(files, server, client, mutual_name, toggled)
+            break
     return _Contexts(server, client, expiries[0], min(expiries[1:], default=None), distrust)
 
 
@@ -222,17 +229,19 @@ def _load_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
 
 
 def _test_handshake(
-    files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext, name: str, ignored: ssl.VerifyFlags
+    files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext, name: str, toggled: ssl.VerifyFlags
 ) -> list[int]:
     """Performs a handshake in memory. Returns the expiry of the certificate and of each issuer, in Unix seconds.
+
+    Both sides have the opposite of their `toggled` flags during the handshake.
 
     Raises:
         TlsError: one side rejects the certificate of the other side.
     """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     before = server.verify_flags, client.verify_flags, client.check_hostname
-    server.verify_flags |= ignored
-    client.verify_flags |= ignored
+    server.verify_flags ^= toggled
+    client.verify_flags ^= toggled
     client.check_hostname = bool(name)
     try:
         sides = (

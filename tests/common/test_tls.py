@@ -15,6 +15,7 @@ import pytest
 import uvloop
 from aiohttp import web
 
+from mufakat._connection.ca_file import CaFile
 from mufakat_server.common.net import tls_site
 from mufakat_server.common.net.tls import Tls, TlsError, TlsFiles
 from tests.helpers import eventually
@@ -85,6 +86,30 @@ def test_the_expiry_includes_only_the_ca_that_signed(authority, tmp_path, mutual
 
     assert end.timestamp() == tls.expires_s == tls.ca_expires_s
     assert tls.client.check_hostname
+
+
+@pytest.mark.parametrize("mutual_name", ["", "a"])
+@pytest.mark.parametrize("days", [3, -3])
+def test_the_expiry_includes_the_root_behind_an_intermediate_ca(authority, tmp_path, mutual_name, days):
+    end, middle = datetime.now(UTC).replace(microsecond=0) + timedelta(days), authority.intermediate(tmp_path / "mid")
+    authority.expire_at(end)
+    rewritten(middle.ca, Path(middle.ca).read_text() + Path(authority.ca).read_text())
+
+    tls = Tls(middle.issue("a"), mutual_name=mutual_name)
+
+    assert (end.timestamp(), "") == (tls.ca_expires_s, tls.distrust)
+
+
+async def test_nodes_and_the_library_accept_a_ca_file_with_only_an_intermediate_ca(authority, tmp_path):
+    middle, sibling = authority.intermediate(tmp_path / "middle"), authority.intermediate(tmp_path / "sibling")
+    files = middle.issue("127.0.0.1")
+
+    assert Tls(files, mutual_name="127.0.0.1").ca_expires_s
+    async with served(Tls(files)) as port:
+        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=CaFile(middle.ca).context())
+        writer.transport.abort()
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await asyncio.open_connection("127.0.0.1", port, ssl=CaFile(sibling.ca).context())
 
 
 @pytest.mark.parametrize("mutual_name", ["", "a"])

@@ -51,6 +51,8 @@ class CaFile:
         context = ssl.create_default_context(cafile=self._path)
         # The strict mode of Python 3.13+ rejects a CA made by `openssl req -x509`, which lacks a key usage.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        # The file may have only an intermediate CA. Python 3.13+ allows that by default.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         return context
 
 
