@@ -3,9 +3,10 @@
 All replicas must evict the same lines, so only a log entry can change the LRU order. A node therefore records the
 keys that it reads, and reports them in `MarkUsed` entries while the cache is nearly full. No read waits for that.
 
-A read of a line in the newest quarter of the order is not recorded, as in InnoDB's buffer pool. So a hot key is
-reported rarely, however often it is read. But each report makes the other lines older, and reads of all keys would
-keep each other in the log. Reports therefore spend a *credit* of keys, which writes and time earn.
+A read of a line in the newest quarter of the order is not recorded, as in InnoDB's buffer pool. That quarter ends
+early if it has half of the bytes. So a hot key is reported rarely, however often it is read. But each report makes
+the other lines older, and reads of all keys would keep each other in the log. Reports therefore spend a *credit* of
+keys, which writes and time earn.
 """
 
 import asyncio

@@ -8,7 +8,7 @@ log indexes. To remove a key, the caller passes the log index at which the key w
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain
 from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
@@ -92,13 +92,9 @@ class ChunkedDict(Generic[Value]):
             del self._chunks[0], self._starts[1]
         return next(iter(self._chunks[0].values()))
 
-    def from_end(self, skipped: int) -> Value | None:
-        """Returns the newest value before the `skipped` newest ones, or None if there are too few values."""
-        for chunk in reversed(self._chunks):
-            if skipped < len(chunk):
-                return next(islice(reversed(chunk.values()), skipped, None))
-            skipped -= len(chunk)
-        return None
+    def newest_chunks(self) -> Iterator[tuple[int, dict[str, Value]]]:
+        """Iterates over the chunks with their lowest log indexes, newest first. The caller must not change them."""
+        return zip(reversed(self._starts), reversed(self._chunks), strict=True)
 
     def pop_last(self) -> str:
         """Removes and returns the newest key. The collection must not be empty."""

@@ -19,18 +19,20 @@ from ..line import Line
 from .chunked_dict import ChunkedDict
 from .expiry_counts import ExpiringLines
 from .field_deadlines import FieldDeadlines
+from .newest_lines import NewestLines
 
 RECENCY = attrgetter("touched", "key")
-#: At most `1 / NEWEST_DIVISOR` of the lines of a tier were used after its horizon.
-NEWEST_DIVISOR = 4
-#: A tier is far from its eviction while the tier before it has `1 / SHIELDING_DIVISOR` of all lines.
+#: At most `1 / NEWEST_DIVISOR` of the lines of a tier were used after its horizon. Their values have at most
+#: `1 / NEWEST_BYTES_DIVISOR` of its bytes. That limit is wider, so that it applies only if the sizes differ much.
+NEWEST_DIVISOR, NEWEST_BYTES_DIVISOR = 4, 2
+#: A tier is far from its eviction while the tier before it has `1 / SHIELDING_DIVISOR` of all lines and bytes.
 SHIELDING_DIVISOR = 32
 
 
 class RecentLines:
     """All lines. A line is used when a log entry writes or reads it."""
 
-    __slots__ = ("_orders", "bytes", "expiring", "field_deadlines", "length", "parts", "pinned", "usage")
+    __slots__ = ("_newest", "_orders", "bytes", "expiring", "field_deadlines", "length", "parts", "pinned", "usage")
 
     def __init__(self) -> None:
         #: The lines that are not pinned, split by key hash into many small dicts (see `TextDict`).
@@ -38,6 +40,7 @@ class RecentLines:
         #: The pinned lines, in the order of their writes. Snapshots of all log versions list them in this order.
         self.pinned: dict[str, Line] = {}
         self._orders = [ChunkedDict[Line]() for _ in CATEGORIES]
+        self._newest = [NewestLines(order) for order in self._orders]
         self.usage = Usage()
         self.field_deadlines = FieldDeadlines()
         self.expiring = ExpiringLines()
@@ -128,14 +131,15 @@ class RecentLines:
         """Returns a log index for each category. The lines that were used after it are far from their eviction."""
         horizons = [0] * len(CATEGORIES)
         for tier in policy.tiers:
-            if orders := [self._orders[category] for category in tier if self._orders[category].length]:
+            if used := [category for category in tier if self._orders[category].length]:
+                length = sum([self._orders[category].length for category in used])
+                size = sum([self.usage.bytes[category] for category in used])
                 # Merging the orders would take too long, so each gets an equal part of the newest lines.
-                length = sum([order.length for order in orders])
-                newest = length // (NEWEST_DIVISOR * len(orders))
-                horizon = max([line.touched for order in orders if (line := order.from_end(newest))])
+                part = length // (NEWEST_DIVISOR * len(used)), size // (NEWEST_BYTES_DIVISOR * len(used))
+                horizon = max([self._newest[category].horizon(*part) for category in used])
                 for category in tier:
                     horizons[category] = horizon
-                if SHIELDING_DIVISOR * length >= self.length:
+                if SHIELDING_DIVISOR * length >= self.length and SHIELDING_DIVISOR * size >= self.bytes:
                     break
         return horizons
 
