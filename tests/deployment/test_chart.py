@@ -226,6 +226,14 @@ def test_default_memory_of_jobs_does_not_contradict_a_given_value(value, memory)
         assert {part["memory"] for part in each["resources"].values()} == memory
 
 
+@pytest.mark.parametrize(
+    ("limit", "request_"), [("25m", "25m"), ("0.025", "0.025"), ("50m", "50m"), ("500m", "50m"), ("2", "50m")]
+)
+def test_default_cpu_request_of_jobs_is_not_above_the_limit(limit, request_):
+    for each in containers(*job_pods(chart(f"backup.enabled=true,jobResources.limits.cpu={limit}"))):
+        assert each["resources"]["requests"]["cpu"] == request_
+
+
 def test_security_contexts_change_only_the_given_fields_in_all_pods():
     ids = "podSecurityContext.runAsUser=,podSecurityContext.fsGroup=null,podSecurityContext.runAsGroup=0"
 

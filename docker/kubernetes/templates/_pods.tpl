@@ -91,8 +91,11 @@ The arguments are the root, the label of the Job, and its command.
 {{- $container := pick $node "name" "image" "imagePullPolicy" "securityContext" "envFrom" "volumeMounts" -}}
 {{- $_ := set $container "command" (last .) -}}
 {{- $_ := set $container "terminationMessagePolicy" "FallbackToLogsOnError" -}}
-{{- $resources := merge (deepCopy ($root.Values.jobResources | default dict)) (dict "requests" (dict "cpu" "50m")) -}}
-{{- /* A default could put the request above the limit. */ -}}
+{{- $resources := deepCopy ($root.Values.jobResources | default dict) -}}
+{{- /* A default must not put a request above its limit. */ -}}
+{{- $limit := toString (($resources.limits).cpu | default 1) -}}
+{{- $isLow := lt (float64 (trimSuffix "m" $limit)) (ternary 50.0 0.05 (hasSuffix "m" $limit)) -}}
+{{- $_ := merge $resources (dict "requests" (dict "cpu" (ternary $limit "50m" $isLow))) -}}
 {{- if not (or $resources.requests.memory ($resources.limits).memory) -}}
 {{- $_ := merge $resources (dict "requests" (dict "memory" "128Mi") "limits" (dict "memory" "1Gi")) -}}
 {{- end -}}
