@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from mufakat_cli.advice import assignment
+from mufakat_cli.advice import assignment, installation
 from mufakat_server.common.settings.parsers import parse_host, parse_node_id
 from mufakat_server.services.tools.launcher.commands.configuring import set_settings, show_settings
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
@@ -68,7 +68,7 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
         from mufakat_server.services.tools.launcher.commands.certificates import REPLACING_ADVICE, make_certificates
     except ImportError as error:
         raise ClusterError(
-            "Creating certificates requires the package `cryptography`: pip install cryptography"
+            f"Creating certificates requires the package `cryptography`: {installation('cryptography')}"
         ) from error
     context = LauncherContext.from_environ()
     cluster = context.home.cluster()

@@ -100,6 +100,16 @@ def assignment(variable: str, value: str, platform: str = sys.platform) -> str:
     return f"export {variable}={shlex.quote(value)}"
 
 
+def installation(*arguments: str) -> str:
+    """Returns the command that installs packages for this program. An environment of `uv tool` has no pip."""
+    # Imported lazily, so that commands start fast.
+    from importlib.util import find_spec
+
+    if find_spec("pip"):
+        return shlex.join((sys.executable, "-m", "pip", "install", *arguments))
+    return shlex.join(("uv", "pip", "install", "--python", sys.executable, *arguments))
+
+
 def program() -> str:
     """Returns the shell-quoted command that runs this program from the working directory."""
     called = sys.argv[0]

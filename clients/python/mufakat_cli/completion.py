@@ -3,6 +3,8 @@
 import click
 from click.shell_completion import get_completion_class
 
+from .advice import installation
+
 SHELLS = ("bash", "zsh", "fish", "powershell")
 
 
@@ -19,6 +21,7 @@ def command(shell: str) -> None:
     """
     kind = get_completion_class(shell)
     if kind is None:
-        raise click.ClickException(f"Your version of click does not support {shell}: pip install --upgrade click")
+        upgrade = installation("--upgrade", "click")
+        raise click.ClickException(f"Your version of click does not support {shell}: {upgrade}")
     # The script gets its suggestions by running `mufakat`, so it completes all subcommands, not just `command`.
     click.echo(kind(command, {}, "mufakat", "_MUFAKAT_COMPLETE").source())

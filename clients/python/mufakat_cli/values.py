@@ -138,6 +138,11 @@ def lines_of(given: str, *, is_text: bool = False) -> "dict[int, str | Raw]":
         if not line.strip():
             continue
         if not is_text and (error := _json_error(line)):
+            if not _json_error(text):
+                raise click.BadParameter(
+                    f"{_name_of(given)} is one JSON value on several lines. Without --lines, it is one message. "
+                    "`jq -c '.[]'` puts each element of an array on its own line."
+                )
             raise click.BadParameter(
                 f"{_name_of(given)}, line {number}: {error}. Each line must be one JSON value; for text, use --text."
             )

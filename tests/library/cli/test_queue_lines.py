@@ -33,6 +33,13 @@ def test_invalid_line_prevents_all_messages_unless_the_lines_are_text(cli, key):
     assert ["1", '{"a": 1,}'] == payloads(cli, key)
 
 
+@pytest.mark.parametrize("data", ['[\n  {"a": 1},\n  {"a": 2}\n]\n', "\ufeff[1,\r\n2]", '{\n"a": 1}'])
+def test_one_value_on_several_lines_is_explained(cli, key, data):
+    result = cli("queue", "send", "--lines", key, "-", stdin=data.encode())
+
+    assert 2 == result.exit_code and "Standard input is one JSON value on several lines" in result.stderr
+
+
 def test_failed_batch_is_named_and_a_key_prevents_duplicates(cli, key, monkeypatch):
     monkeypatch.setattr(_values, "BATCH_MAX", 2)
     words = ("queue", "send", "--lines", "--text", "--key", key, key, "-")

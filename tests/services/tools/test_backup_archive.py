@@ -168,6 +168,18 @@ def test_gzipped_backup_is_read_from_a_file_and_from_standard_input(run, archive
         assert "gzip data is incomplete or damaged" in run("verify-backup", "-", input=damaged).output
 
 
+@pytest.mark.parametrize(
+    "content", [b"", b"other text " * 99, archive_of(["lock"])[:-30], backup_of("lock")], ids=len
+)
+def test_errors_name_the_given_backup_and_not_its_temporary_copy(run, archive, content):
+    archive.write_bytes(packed := gzip.compress(content))
+
+    for file, shown in ((archive, str(archive)), ("-", "standard input")):
+        result = run("restore", file, "--topology", "combined", "--group", "queue", input=packed)
+
+        assert result.exit_code and shown in result.output and "/" not in result.output.replace(shown, "")
+
+
 def test_interrupted_restore_names_the_gzipped_file_and_not_its_temporary_copy(run, archive, tmp_path, monkeypatch):
     archive.write_bytes(gzip.compress(backup_of("lock")))
     monkeypatch.setattr(restoring, "remove_journal", lambda _: None)

@@ -114,13 +114,16 @@ def test_containers_can_read_keys_only_within_a_private_home(tmp_path, monkeypat
     assert [stat.S_IMODE((home / name).stat().st_mode) for name in names] == modes
 
 
-def test_a_missing_package_gives_an_install_hint(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("has_pip", "hint"), [(True, "{} -m pip install"), (False, "uv pip install --python {}")])
+def test_a_missing_package_gives_an_install_hint(tmp_path, monkeypatch, has_pip, hint):
     """Nodes do not need the package, so `make up` does not install it."""
+    monkeypatch.setitem(sys.modules, "pip", sys if has_pip else None)
+    monkeypatch.setattr(sys, "executable", "/tools/python")
     monkeypatch.setitem(sys.modules, "mufakat_server.services.tools.launcher.commands.certificates", None)
 
     told = CliRunner().invoke(main, ["certs", "--folder", str(tmp_path)])
 
-    assert 1 == told.exit_code and "pip install cryptography" in told.output
+    assert 1 == told.exit_code and f"{hint.format(sys.executable)} cryptography" in told.output
 
 
 def test_a_node_warns_about_an_expiring_certificate_and_while_tls_is_optional(tmp_path):

@@ -41,10 +41,16 @@ def readable(name: str) -> Iterator[Path]:
             path = newest_in(path)
         elif not path.exists():
             raise UsageError(f"The file {name} does not exist.")
+        shown = "standard input" if name == STANDARD_STREAM else str(path)
         if path.is_file() and _sample(path).startswith(_GZIP_MAGIC):
             with gzip.open(path) as content:
                 path = _temporary_copy(stack, content, path.stem)
-        yield path
+        try:
+            yield path
+        except ClusterError as error:
+            # The user does not know the temporary copy.
+            error.message = error.message.replace(str(path), shown)
+            raise
 
 
 def _temporary_copy(stack: ExitStack, source: BinaryIO | gzip.GzipFile, name: str) -> Path:
