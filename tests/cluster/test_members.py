@@ -57,7 +57,7 @@ def newcomer(cluster: Cluster, port: int) -> Iterator[None]:
 
 
 @pytest.mark.long
-def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined):
+def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined, capsys, monkeypatch):
     """`/readyz` names the command that the operator must run (known bug 63)."""
     leader, home = combined.leader("lock"), combined.surroundings.home
     wiped = next(node.id for node in combined.backend.topology.nodes if node.id != leader)
@@ -73,8 +73,10 @@ def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined)
     assert mufakat(home, "member", "remove", "node9").exit_code == 1
     kill_nodes(combined.surroundings, [wiped])
     shutil.rmtree(home.root / "combined" / wiped / "data")
+    monkeypatch.setattr(f"{start_nodes.__module__}.ADMISSION_SECONDS_MAX", 30)
     start_nodes(combined.surroundings, [wiped])
 
+    assert f"Warning: {wiped} is not ready: its data directory is not the one" in capsys.readouterr().err
     wait_says(port, f"`mufakat member remove {wiped}`")
     health = call(port, "/health")[1]
     assert {each["term"] for each in health["groups"].values()} == {0}

@@ -51,6 +51,8 @@ LONG_JOB_SECONDS = 3_600.0
 BLOCKED_SCHEDULE_SECONDS = 900.0
 #: A message of this age is reported if a delivery limit holds it back, as by `MufakatQueueLimited`.
 LIMITED_SECONDS = 600.0
+#: The log version of a new group.
+FIRST_LOG_VERSION = 1
 
 #: Pairs of (text, advice). If a node's reason for not being ready contains the text, the advice is shown. The advice
 #: is empty if such a reason already says what to do.
@@ -267,7 +269,19 @@ def _nodes_down(view: ClusterView[NodeView], groups: Collection[str]) -> Iterato
                 )
             if _overloaded(responses):
                 advice += " If it shares a host with an overloaded node, it may only be slow."
-            yield Finding(f"{node} {why}.", advice)
+            yield Finding(f"{node} {why}.{_if_never_joined(node, responses)}", advice)
+
+
+def _if_never_joined(node: str, responses: Reports) -> str:
+    """Describes the limits of a new group, which keeps its first log version until all members have connected."""
+    for response in responses.values():
+        for known in response.groups.values():
+            if known.ready and node in known.voters and known.version == FIRST_LOG_VERSION < known.known:
+                return (
+                    " It has never joined the cluster, and can join only while the other nodes have a majority. "
+                    "Until then, many requests fail with a message about an upgrade, although none is needed."
+                )
+    return ""
 
 
 def _disconnected_from_leader(responses: Reports) -> Iterator[Finding]:

@@ -13,6 +13,8 @@ from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
 from mufakat_cli.site import Site
 from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.admission.reasons import GROUP_EXISTS, other_disk, reverted
+from mufakat_server.raft.state_machine import FIRST_VERSION
+from mufakat_server.services.base.replicated.versions import KNOWN
 from tests.library.cli.node_answers import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
 from tests.library.scripted import scripted
 from tests.raft.storage.builders import filled, segments
@@ -75,6 +77,16 @@ def test_data_limits_that_do_not_fit_into_memory_are_reported():
     found = findings(a=status(memory=large), b=status(memory=small))
 
     assert found == "b has a memory limit of 256 MiB, but its data limits need 600 MiB."
+
+
+@pytest.mark.parametrize(("version", "is_new"), [(FIRST_VERSION, True), (9, False), (KNOWN, False)])
+def test_a_member_that_has_never_started_is_told_from_one_that_is_down(version, is_new):
+    running = status()
+    running["groups"]["lock"] |= {"ready": True, "version": version, "known": KNOWN}
+
+    found = findings(default=running, c=AWAY)
+
+    assert found.startswith("c does not respond.") and is_new == ("It has never joined the cluster" in found)
 
 
 def test_healthy_cluster_has_no_findings():

@@ -18,7 +18,7 @@ from ..home import DOWN, UP, Cluster, Home
 from ..inspection.local_view import LocalView, cluster_view_of
 from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live
 from ..node_client import fetch_statuses
-from ..printing import echo
+from ..printing import echo, warn
 from ..topology import Node
 from .up_and_down import LauncherContext
 
@@ -27,6 +27,9 @@ NEW_LEADER_SECONDS_MAX = 30.0
 
 #: Interval at which `kill-leader` polls for the new leader. The printed election time is only this precise.
 LEADER_POLL_SECONDS = 0.01
+
+#: `start` waits this long for a leader to admit or refuse a node that has no data.
+ADMISSION_SECONDS_MAX = 3.0
 
 
 def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
@@ -65,6 +68,23 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     reports = fetch_statuses({node.id: backend.client(node) for node in missing}).values()
     if any(not isinstance(report, str) and report.needed_releases for report in reports):
         echo(cluster_view_of(backend).too_old(node_ids))
+    _warn_about_empty_nodes(backend, missing)
+
+
+def _warn_about_empty_nodes(backend: Backend, nodes: Sequence[Node]) -> None:
+    """Tells why a node without data stays unready. That is no failure, because scripts run `member add` next."""
+    for _ in poll(ADMISSION_SECONDS_MAX):
+        reasons = {
+            node_id: why
+            for node_id, report in fetch_statuses({node.id: backend.client(node) for node in nodes}).items()
+            if not isinstance(report, str)
+            for group, why in report.not_ready.items()
+            if group in report.groups and not report.groups[group].last_index
+        }
+        if all("`mufakat member add" in why for why in reasons.values()):
+            break
+    for node_id, why in reasons.items():
+        warn(f"{node_id} is not ready: {why}.")
 
 
 def _faults(backend: Backend, nodes: Sequence[Node]) -> dict[str, str]:
