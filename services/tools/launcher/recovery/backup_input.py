@@ -48,9 +48,10 @@ def readable(name: str) -> Iterator[Path]:
         try:
             yield path
         except ClusterError as error:
+            if str(path) == shown or str(path) not in error.message:
+                raise
             # The user does not know the temporary copy.
-            error.message = error.message.replace(str(path), shown)
-            raise
+            raise type(error)(error.message.replace(str(path), shown)) from error
 
 
 def _temporary_copy(stack: ExitStack, source: BinaryIO | gzip.GzipFile, name: str) -> Path:
