@@ -19,6 +19,7 @@ from bench.scenarios import (
     NATS,
     OTHER_PEERS,
     OURS,
+    PEER_CASES,
     REDIS,
     SCALING_SETUPS,
     SCALING_USERS,
@@ -33,9 +34,14 @@ from bench.scenarios import (
     scaling_case,
 )
 from bench.sections import dataset
-from bench.systems import FEW_WRITES, LOCK_CYCLE, QUEUE_CYCLE, READ, WRITE
+from bench.systems import CONTENDED_LOCK, FEW_WRITES, LOCK_CYCLE, QUEUE_CYCLE, READ, SEND, SHARED_WORKS, WRITE
 
-PAGES = (HERE / "README.md", HERE / "docs/concepts/performance.md", HERE / "docs/operate/sizing.md")
+PAGES = (
+    HERE / "README.md",
+    HERE / "docs/concepts/performance.md",
+    HERE / "docs/internals/benchmarks.md",
+    HERE / "docs/operate/sizing.md",
+)
 
 BLOCK = re.compile(r"<!-- measured: (?P<name>[a-z ]+) -->.*?<!-- end of (?P=name) -->", re.DOTALL)
 #: Headings for the fields of a case whose names are not clear enough.
@@ -125,6 +131,11 @@ def _host(results: Results) -> str:
         "generators. All servers and their clients shared one machine, so compare rates only within one setup:"
     )
     return "\n".join([text, "", *(item(*each) for each in setups.items())])
+
+
+def _service(*works: str) -> Callable[[Results], str]:
+    """Returns the generator of one service's rows of the comparison with the peers."""
+    return lambda results: ratio_table(results["peers"], [case for case in PEER_CASES if case.work in works])
 
 
 def _scaling(results: Results) -> str:
@@ -251,7 +262,8 @@ def _cpu(results: Results) -> str:
 #: The name in a marker -> the function that generates the block.
 BLOCKS: Mapping[str, Callable[[Results], str]] = {
     "headline": _headline, "host": _host, "scaling": _scaling,
-    "peers": lambda results: ratio_table(results["peers"]),
+    "cache": _service(WRITE, READ, *SHARED_WORKS), "locks": _service(LOCK_CYCLE, CONTENDED_LOCK),
+    "queues": _service(SEND, QUEUE_CYCLE),
     "fixed rate": lambda results: fixed_rate_table(results["peers"]),
     "sustained": lambda results: sustained_table(results["sustained"]),
     "other latency": _other_latency, "redis": _redis, "failover": _failover, "dataset": _dataset,
