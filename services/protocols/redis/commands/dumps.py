@@ -10,7 +10,7 @@ from typing import Any
 from mufakat_server.services.cache.replicated.limits import ELEMENT_OVERHEAD_BYTES
 
 from ..datatypes.containers import replace
-from ..rdb.errors import RdbError, WrongFooter
+from ..rdb.errors import MissingLzf, RdbError, WrongFooter
 from ..rdb.meter import Item, Meter
 from ..rdb.payloads import decode, encode
 from ..rdb.stored import elements_of, largest_element, stored_bytes, value_of
@@ -118,6 +118,8 @@ def _decoded(payload: bytes, pacer: _Pacer) -> Value:
         raise RedisError("ERR DUMP payload version or checksum are wrong") from None
     except RdbError as error:
         raise RedisError(f"ERR Bad data format: {error}") from None
+    except MissingLzf as error:
+        raise RedisError(f"ERR The cache's leader cannot read the payload: {error}") from None
 
 
 def _check_collection(staged: StagedChanges, value: Value, pacer: _Pacer) -> None:

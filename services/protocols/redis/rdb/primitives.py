@@ -6,9 +6,8 @@ from sys import maxsize
 from typing import BinaryIO
 
 import anycrc  # type: ignore[import-untyped]  # compiled, without type stubs
-import lzf  # type: ignore[import-not-found]  # compiled, without type stubs
 
-from .errors import RdbError
+from .errors import MissingLzf, RdbError
 from .meter import UNMETERED, Meter
 
 #: The RDB versions of Redis 5 to 6.2, 7.0, 7.2 and 7.4. Valkey has its own numbers from version 9 on.
@@ -120,6 +119,11 @@ class Reader:
         if not 0 < size <= _LZF_RATIO_MAX * compressed_size or max(size, compressed_size) > _LZF_BYTES_MAX:
             raise self.error("a compressed string has an impossible size")
         self.meter.decompress(size)
+        try:
+            # Import here, because the package is optional and only compressed strings need it.
+            import lzf  # type: ignore[import-not-found]  # compiled, without type stubs
+        except ImportError as error:
+            raise MissingLzf from error
         try:
             string: bytes | None = lzf.decompress(compressed, size)
         except ValueError:

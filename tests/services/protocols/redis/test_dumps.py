@@ -1,8 +1,8 @@
 """`DUMP` and `RESTORE`."""
 
 import asyncio
+import sys
 
-import lzf
 import pytest
 
 from mufakat_server.services.base.replicated.versions import TIMES_SINCE
@@ -26,7 +26,7 @@ from tests.services.protocols.redis.rdb.samples import (
 )
 from tests.services.protocols.redis.script_tools import set_limits
 from tests.services.protocols.redis.tools import Refused, block, redis_cluster
-from tests.tiers import needs_redis, seeds
+from tests.tiers import needs_lzf, needs_redis, seeds
 
 TEXT, LIST = encode(b"text"), encode([b"a", b"b"])
 
@@ -127,12 +127,23 @@ async def test_a_bad_restore_changes_nothing(client, words, error):
     assert await client("GET", "key") == b"old"
 
 
+async def test_without_lzf_only_a_compressed_payload_is_rejected(client, other, monkeypatch):
+    monkeypatch.setitem(sys.modules, "lzf", None)
+    assert await client("RESTORE", "key", 0, TEXT) == "OK"
+
+    reply = await client("RESTORE", "key", 0, sealed(b"\x00\xc3\x04\x03\x02abc"), "REPLACE")
+
+    assert isinstance(reply, Refused) and "python-neo-lzf is missing" in reply
+    assert await client("GET", "key") == await other("GET", "key") == b"text"
+
+
 async def test_only_the_limits_on_bytes_apply(redis, client):
     set_limits(redis, items=100, value_bytes=1000, element_bytes_min=0, command_bytes=50_000, data_bytes_min=0)
     many = [b"%d" % number for number in range(2000)]
     assert await client("RESTORE", "many", 0, encode(many)) == "OK"
     assert decode(await client("DUMP", "many")) == many
-    compressed = lzf.compress(bytes(2 << 20))
+    # The size is checked before the string is decompressed, so the content does not matter.
+    compressed = bytes(24_000)
     entries = {stream_id(1, number): (b"f" * 1000, b"") for number in range(60)}
     for payload, error in [
         (encode(b"x" * 1001), "the value has 1001 bytes"),
@@ -176,6 +187,7 @@ async def test_restore_serves_a_blocked_client(redis, client):
 
 @pytest.mark.long
 @needs_redis
+@needs_lzf
 async def test_keys_migrate_from_a_real_server_and_can_be_restored_there(redis, client, tmp_path):
     with real_server("redis-server", tmp_path) as real:
         for words in PLAIN_COMMANDS + STREAM_COMMANDS:
