@@ -51,7 +51,7 @@ from . import members as cli_members
 from . import settings as cli_settings
 from . import storage as cli_storage
 from . import transfer as cli_transfer
-from .node_settings import ENV_FILE, check_files, settings_to_serve
+from .node_settings import ENV_FILE, check_files, check_packages, settings_to_serve
 from .timeout import TIMEOUT
 
 LOG_LINES_DEFAULT = 20
@@ -122,6 +122,7 @@ def serve_command(env_file: Path | None, is_check: bool, **flags: str | None) ->
     """
     check_processes_possible()
     settings, warnings = settings_to_serve(env_file, flags, is_check=is_check)
+    check_packages(settings)
     if is_check:
         check_files(settings)
         click.echo("\n".join([*warnings, "The settings are valid."]))

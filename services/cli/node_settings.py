@@ -79,6 +79,16 @@ def settings_to_serve(
     return settings, warnings + too_low
 
 
+def check_packages(settings: Settings) -> None:
+    """Raises UsageError if a setting needs a missing package."""
+    # Imported lazily, so that the other commands start fast.
+    from mufakat_server.services.cache.local.lines import make_local_lines
+
+    if "cache" in settings.groups:
+        with as_usage_error(SettingsError):
+            make_local_lines(settings)
+
+
 def check_files(settings: Settings) -> None:
     """Reads the certificates and the token file as a starting node does. Raises UsageError."""
     # Imported lazily, so that the other commands start fast.

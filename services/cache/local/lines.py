@@ -158,5 +158,6 @@ def make_local_lines(settings: Settings) -> LocalLines:
     try:
         return TinyLfuLines(**bounds)
     except ImportError as error:
-        problem = f"w-tinylfu needs theine-core, which cannot be imported ({error}); install it or use lru"
+        remedy = "use lru, install the package, or use Python 3.14"
+        problem = f"w-tinylfu needs theine-core, which cannot be imported ({error}); {remedy}"
         raise SettingsError("MUFAKAT_CACHE_POLICY", problem) from error

@@ -8,7 +8,6 @@ from random import Random
 import pytest
 
 from mufakat_server.common.settings.config import Settings, SettingsError
-from mufakat_server.common.settings.parsers import CACHE_POLICIES
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import operations as routes
@@ -17,6 +16,7 @@ from mufakat_server.services.cache.local.lines import LocalLine, LocalLines, mak
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated.commands import Fill, Put
 from tests.services.cluster import Replica, SharedLog
+from tests.tiers import needs_theine
 
 
 def held_lines(policy: str, *, lines_max: int = 100, bytes_max: int = 1 << 30) -> LocalLines:
@@ -47,6 +47,7 @@ def test_lru_matches_the_reference_model():
         assert held.bytes == sum(twin.values())
 
 
+@needs_theine
 def test_line_and_byte_limits_are_never_exceeded():
     """The byte count also matches the stored lines, and a dropped line is not found."""
     chance, held = Random(4), held_lines("w-tinylfu", lines_max=30, bytes_max=1_500)
@@ -69,7 +70,7 @@ def test_line_and_byte_limits_are_never_exceeded():
     assert held.bytes == sum(granted.size for granted in map(held.find, keys) if granted)
 
 
-@pytest.mark.parametrize("policy", CACHE_POLICIES)
+@pytest.mark.parametrize("policy", ["lru", pytest.param("w-tinylfu", marks=needs_theine)])
 def test_oversized_line_is_not_cached_and_evicts_nothing(policy):
     held = held_lines(policy, bytes_max=2_000)
     held.put("small", LocalLine(1, 100))
@@ -80,6 +81,7 @@ def test_oversized_line_is_not_cached_and_evicts_nothing(policy):
     assert held.find("small") is not None
 
 
+@needs_theine
 def test_tinylfu_keeps_hot_keys_during_a_scan():
     held, hot = held_lines("w-tinylfu", lines_max=100), [f"hot{number}" for number in range(50)]
     for key in hot * 20:
@@ -113,7 +115,7 @@ def holder(**settings) -> tuple[SharedLog, Coherence]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("policy", "ratio_min"), [("lru", 1), ("w-tinylfu", 1.03)])
+@pytest.mark.parametrize(("policy", "ratio_min"), [("lru", 1), pytest.param("w-tinylfu", 1.03, marks=needs_theine)])
 async def test_cache_for_a_tenth_of_the_keys_hits_as_often_as_an_ideal_lru(policy, ratio_min):
     """The keys follow Zipf(1.0). The first 30,000 reads fill the cache and are not counted."""
     log, coherence = holder(cache_policy=policy, cache_lines_max=1_000)

@@ -1,5 +1,7 @@
 """Tests that `mufakat serve --check` finds what would stop a node, and starts none."""
 
+import sys
+
 import pytest
 from click.testing import CliRunner
 
@@ -24,3 +26,17 @@ def test_check(tmp_path, settings, code, text):
     result = CliRunner().invoke(main, ["serve", "--check"], env=environ)
 
     assert (result.exit_code, text in result.output, [*tmp_path.iterdir()]) == (code, True, [])
+
+
+@pytest.mark.parametrize(
+    ("flags", "code"),
+    [(["--check"], 2), ([], 2), (["--check", "--groups", "lock"], 0)],
+    ids=["check", "serve", "lock"],
+)
+def test_cache_policy_without_its_package_stops_only_a_cache_node(tmp_path, monkeypatch, flags, code):
+    monkeypatch.setitem(sys.modules, "theine_core", None)
+    environ = {"MUFAKAT_DATA_DIR": str(tmp_path / "data"), "MUFAKAT_CACHE_POLICY": "w-tinylfu"}
+
+    result = CliRunner().invoke(main, ["serve", *flags], env=environ)
+
+    assert (result.exit_code, "needs theine-core" in result.output, [*tmp_path.iterdir()]) == (code, code != 0, [])
