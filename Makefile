@@ -22,7 +22,7 @@ BENCH := $(VENV)/.installed-bench
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 INSTALL_LOCKED := $(INSTALL) --only-binary :all: --require-hashes --requirement
 INSTALL_OURS := $(INSTALL) --no-index --no-deps --no-build-isolation --editable clients/python --editable .
-NOT_INSTALLED := { echo "The installation failed. The lock files cover Python 3.11 to 3.14; set" \
+NOT_INSTALLED := { echo "The installation failed. The lock files cover Python 3.11 to 3.15; set" \
 	"PYTHON=/path/to/it after a 'make clean' if $(PYTHON) is another version."; exit 1; }
 
 # The locked wheels for an image build without access to PyPI, for the Python versions of Debian 12 and 13. Once they

@@ -33,6 +33,7 @@ jobs:
         include:
           - { os: ubuntu-24.04, python: "3.13" }
           - { os: ubuntu-24.04, python: "3.14" }
+          - { os: ubuntu-24.04, python: "3.15" }
           - { os: macos-15, python: "3.13" }
           - { os: macos-15-intel, python: "3.11" }
     runs-on: ${{ matrix.os }}

@@ -28,7 +28,7 @@ DEV = [*TEST, *EXTRAS["dev"]]
 #: The supported Python versions and systems, as environments for markers.
 PLATFORMS = [
     {"python_version": python, "python_full_version": f"{python}.0", "sys_platform": name, "platform_machine": cpu}
-    for python in ("3.11", "3.12", "3.13", "3.14")
+    for python in ("3.11", "3.12", "3.13", "3.14", "3.15")
     for name, cpu in (("linux", "x86_64"), ("darwin", "arm64"), ("darwin", "x86_64"), ("win32", "AMD64"))
 ]
 each_platform = pytest.mark.parametrize("platform", PLATFORMS, ids=lambda platform: " ".join(platform.values()))
@@ -69,6 +69,16 @@ def test_the_lock_files_satisfy_pyproject(platform):
         for requirement in on(platform, map(Requirement, needed)):
             version = versions[canonicalize_name(requirement.name)]
             assert requirement.specifier.contains(version), f"{requirement}, but {name} has {version}"
+
+
+@each_platform
+def test_the_packages_of_optional_features_are_installed_where_they_have_wheels(platform):
+    """The tests of these features are skipped without the packages, so they would not notice a wrong marker."""
+    optional = {"python-neo-lzf", "theine-core"}
+
+    assert optional & pins("run.txt", platform).keys() == (
+        set() if platform["python_version"] == "3.15" else optional
+    )
 
 
 def test_the_main_tests_install_no_browser_site_builder_or_type_checker():
