@@ -340,7 +340,7 @@ class Settings:
     cache_policy: str = _setting(
         "lru",
         "Eviction policy for the cache lines in this node's memory: lru (least recently used) or w-tinylfu (least "
-        "frequently used).",
+        "frequently used; not on Python 3.15).",
         parse_choice(*CACHE_POLICIES),
     )
     cache_initial_eviction: str = _setting(
