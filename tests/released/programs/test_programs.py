@@ -35,11 +35,14 @@ from tests.released.programs.playing import (
 from tests.released.programs.shell import Shell
 from tests.released.programs.told import Line, differences, read
 from tests.released.programs.using import unused
+from tests.tiers import needs_theine
 
 PROGRAMS = [program for release in RELEASES for program in programs_of(release)]
 ALONE = [program for program in PROGRAMS if needs_only_a_loop(program)]
+#: This program sets the policy `w-tinylfu`.
+MARKS = {"a6f0564.settings": needs_theine}
 BESIDE_PROCESSES = [
-    pytest.param(release, program, id=name_of(program))
+    pytest.param(release, program, id=name_of(program), marks=MARKS.get(name_of(program), ()))
     for release in RELEASES
     for program in programs_of(release)
     if program not in ALONE
