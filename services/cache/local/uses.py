@@ -23,6 +23,7 @@ from ..replicated.commands import KEYS_MAX, MarkUsed
 from ..replicated.eviction import is_fuller_than
 from ..replicated.eviction_policies import CATEGORIES
 from ..replicated.line import Line, Transition
+from ..replicated.room import eviction_bytes
 from ..replicated.store import TRANSITION_TOPIC
 from ..replicated.tables.lru_order import NEWEST_DIVISOR
 
@@ -37,7 +38,8 @@ CREDIT_PER_CHANGE, CREDIT_PER_PULSE = 4, 250
 REPORT_CHARACTERS_MAX = 256 << 10
 #: The pause after a report that is not full. It limits the number of entries.
 REPORT_PAUSE_S = 0.02
-#: The horizons are computed at each pulse, and earlier if `1 / REVIEWS_PER_TURNOVER` of the lines have changed.
+#: The horizons are computed at each pulse, and earlier if `1 / REVIEWS_PER_TURNOVER` of the lines have changed, or
+#: that share of the byte limit was written.
 REVIEWS_PER_TURNOVER = 16
 #: Fewer changes do not cause a review, so that a nearly empty cache does not have one after each write.
 REVIEW_CHANGES_MIN = 32
@@ -69,7 +71,8 @@ class UseReporter:
         self._node = node
         self._uses = uses
         self._background = background
-        self._reviewed_index = self._changes_until_review = 0
+        self._reviewed_index = self._changes_until_review = self._bytes_until_review = 0
+        self._largest_value_bytes = 0
         self._credit = UNREPORTED_MAX
         self._is_reporting = False
         node.on_pulse(self._on_pulse)
@@ -87,7 +90,13 @@ class UseReporter:
                     del unreported[transition.key]
         self._credit += CREDIT_PER_CHANGE * len(transitions)
         self._changes_until_review -= len(transitions)
-        if self._changes_until_review <= 0:
+        # The first change stands for all. A change of a collection writes only a small part of it.
+        machine = self._node.machine
+        line = machine.inner.store.row(transitions[0].key) if transitions and machine.has_state else None
+        if line is not None and type(line.value) is bytes:
+            self._bytes_until_review -= len(line.value) * len(transitions)
+            self._largest_value_bytes = max(self._largest_value_bytes, len(line.value))
+        if self._changes_until_review <= 0 or self._bytes_until_review <= 0:
             self._review()
 
     def _review(self) -> None:
@@ -98,6 +107,7 @@ class UseReporter:
             self._uses.horizons = store.lines.horizons(store.policy) if is_recording else _NO_HORIZONS
             turnover = store.lines.count_next_tier(store.policy)
             self._changes_until_review = max(REVIEW_CHANGES_MIN, turnover // REVIEWS_PER_TURNOVER)
+            self._bytes_until_review = eviction_bytes(store) // REVIEWS_PER_TURNOVER
         if not unreported:
             return
         store = node.machine.inner.store
@@ -114,7 +124,10 @@ class UseReporter:
         machine = self._node.machine
         if not self._uses.unreported or not self._credit or machine.version < MarkUsed.SINCE:
             return False
-        return is_fuller_than(machine.inner.store, REPORTING_SHARE)
+        store = machine.inner.store
+        # Very large values cause evictions although the cache never gets nearly full.
+        largest_share = self._largest_value_bytes / max(1, eviction_bytes(store))
+        return is_fuller_than(store, min(REPORTING_SHARE, 1 - 2 * largest_share))
 
     async def _report(self) -> None:
         try:
