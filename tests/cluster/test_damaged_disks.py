@@ -41,7 +41,7 @@ def wait_on_disk(cluster: Cluster, node_id: str, group: str) -> None:
 
 
 @pytest.mark.long
-def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined, monkeypatch):
+def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined, monkeypatch, capsys):
     """Known bug 58: the node may have lost votes or entries, so it must not vote, lead or serve in that group.
 
     A repair moves the corrupt files aside, and the node catches up from its peers.
@@ -57,6 +57,7 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     damaged = damage_log(folder).read_bytes()
 
     start_nodes(combined.surroundings, [victim])
+    assert f"Warning: {victim} cannot use its data of cache." in capsys.readouterr().err
     wait_until(lambda: set(reasons(port)) == {"cache"})
     reason = reasons(port)["cache"]
     status, refused = call(port, "/cache/put", {"key": "k", "val": 1})

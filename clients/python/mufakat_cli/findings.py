@@ -276,7 +276,9 @@ def _if_never_joined(node: str, responses: Reports) -> str:
     """Describes the limits of a new group, which keeps its first log version until all members have connected."""
     for response in responses.values():
         for known in response.groups.values():
-            if known.ready and node in known.voters and known.version == FIRST_LOG_VERSION < known.known:
+            # If several voters are down, the version does not tell which of them has never joined.
+            is_only_missing = set(known.voters) - responses.keys() == {node}
+            if known.ready and is_only_missing and known.version == FIRST_LOG_VERSION < known.known:
                 return (
                     " It has never joined the cluster, and can join only while the other nodes have a majority. "
                     "Until then, many requests fail with a message about an upgrade, although none is needed."

@@ -87,6 +87,7 @@ def test_a_member_that_has_never_started_is_told_from_one_that_is_down(version, 
     found = findings(default=running, c=AWAY)
 
     assert found.startswith("c does not respond.") and is_new == ("It has never joined the cluster" in found)
+    assert "never joined" not in findings(default=running, b=AWAY, c=AWAY)
 
 
 def test_healthy_cluster_has_no_findings():

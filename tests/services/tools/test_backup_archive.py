@@ -162,8 +162,11 @@ def test_gzipped_backup_is_read_from_a_file_and_from_standard_input(run, archive
     packed = gzip.compress(archive.read_bytes())
     archive.write_bytes(packed)
 
-    assert run("restore", archive, "--topology", "combined").output.count("Restored on") == 3
-    assert "intact" in run("verify-backup", "-", input=gzip.compress(backup_of("lock"))).output
+    restored = run("restore", archive, "--topology", "combined").output
+    verified = run("verify-backup", "-", input=gzip.compress(backup_of("lock"))).output
+
+    assert restored.count("Restored on") == restored.count(f"{archive}: group") == 3
+    assert verified.startswith("standard input: group lock") and "intact" in verified
     for damaged in (packed[:-9], packed[:-8] + bytes(8), packed[:10] + b"\xff" * 99):
         assert "gzip data is incomplete or damaged" in run("verify-backup", "-", input=damaged).output
 

@@ -68,6 +68,9 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     reports = fetch_statuses({node.id: backend.client(node) for node in missing}).values()
     if any(not isinstance(report, str) and report.needed_releases for report in reports):
         echo(cluster_view_of(backend).too_old(node_ids))
+    for report in reports:
+        if not isinstance(report, str) and report.refused and not report.needed_releases:
+            warn(f"{report.id} cannot use its data of {', '.join(report.refused)}. `mufakat doctor` says why.")
     _warn_about_empty_nodes(backend, missing)
 
 

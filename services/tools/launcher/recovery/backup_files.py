@@ -22,7 +22,7 @@ from mufakat_server.raft.storage.files import RealFiles, sync_descriptor
 
 from ..errors import ClusterError, UsageError, reason
 from .backup_archive import verify_all
-from .temporary_files import delete_abandoned, in_use
+from .temporary_files import delete_abandoned, in_use, name_of
 
 #: The effects of a restore on each group.
 RESTORE_EFFECTS = {
@@ -140,8 +140,8 @@ def describe_backup(backup: Backup) -> str:
     )
     of_cluster = f" of the cluster {head.cluster}" if head.cluster else ""
     return (
-        f"{backup.path}: group {head.group} at index {backup.meta.index}, {backup.size} bytes, taken {taken} "
-        f"at {head.node}{of_cluster} by version {head.version}{group_id}"
+        f"{name_of(backup.path)}: group {head.group} at index {backup.meta.index}, {backup.size} bytes, "
+        f"taken {taken} at {head.node}{of_cluster} by version {head.version}{group_id}"
     )
 
 

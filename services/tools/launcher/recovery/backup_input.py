@@ -15,7 +15,7 @@ from mufakat_server.raft.storage.record import BACKUP_MAGIC
 from ..errors import ClusterError, UsageError, reason
 from .backup_archive import ARCHIVE_MAGIC
 from .backup_folder import newest_in
-from .temporary_files import temporary_folder
+from .temporary_files import known_as, temporary_folder
 
 #: The FILE argument for standard input or output.
 STANDARD_STREAM = "-"
@@ -45,6 +45,7 @@ def readable(name: str) -> Iterator[Path]:
         if path.is_file() and _sample(path).startswith(_GZIP_MAGIC):
             with gzip.open(path) as content:
                 path = _temporary_copy(stack, content, path.stem)
+        stack.enter_context(known_as(path, shown))
         try:
             yield path
         except ClusterError as error:

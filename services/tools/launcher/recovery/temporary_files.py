@@ -23,6 +23,23 @@ UNCHANGED_SECONDS_MAX = 3_600
 
 #: TMPDIR is shared, so these folders need a name that no user would choose.
 _FOLDER_PREFIX, _FOLDER_SUFFIX = "mufakat-", ".deleted-when-unlocked"
+#: The name that the user knows, for each temporary copy.
+_originals: dict[Path, str] = {}
+
+
+@contextmanager
+def known_as(path: Path, name: str) -> Iterator[None]:
+    """Makes `name_of` return `name` for this path."""
+    _originals[path] = name
+    try:
+        yield
+    finally:
+        del _originals[path]
+
+
+def name_of(path: Path) -> str:
+    """Returns the name of a file for a message. A temporary copy has the name of its original."""
+    return _originals.get(path, str(path))
 
 
 @contextmanager
