@@ -61,7 +61,8 @@ STORE = Conversion(
     ),
 )
 LINES = Conversion(
-    moved=("_orders", "expiring", "field_deadlines", "length", "parts", "pinned", "usage"), replaced=("bytes",)
+    moved=("_newest", "_orders", "expiring", "field_deadlines", "length", "parts", "pinned", "usage"),
+    replaced=("bytes",),
 )
 
 
