@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from itertools import islice
 
+from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.events import DROPPED_TOPIC
@@ -90,12 +91,12 @@ class UseReporter:
                     del unreported[transition.key]
         self._credit += CREDIT_PER_CHANGE * len(transitions)
         self._changes_until_review -= len(transitions)
-        # The first change stands for all. A change of a collection writes only a small part of it.
-        machine = self._node.machine
-        line = machine.inner.store.row(transitions[0].key) if transitions and machine.has_state else None
-        if line is not None and type(line.value) is bytes:
-            self._bytes_until_review -= len(line.value) * len(transitions)
-            self._largest_value_bytes = max(self._largest_value_bytes, len(line.value))
+        if transitions and (machine := self._node.machine).has_state:
+            # The first change stands for all. `parts` has no collections, of which a change writes only a small part.
+            key = transitions[0].key
+            if (line := machine.inner.store.lines.parts[hash(key) & PART_MASK].get(key)) is not None:
+                self._bytes_until_review -= len(line.value) * len(transitions)
+                self._largest_value_bytes = max(self._largest_value_bytes, len(line.value))
         if self._changes_until_review <= 0 or self._bytes_until_review <= 0:
             self._review()
 
