@@ -16,7 +16,7 @@ GOAL = Goal(faults=3)
 #: The operations that show each bug. An early expiry is also rejected at a release, but that shows no second holder.
 SYMPTOMS = {"stale-read": ("read",), "two-holders": ("acquire",), "lost-message": ("receive", "drained")}
 #: A bug may do no harm in one run, for example if no lock is held at the elections.
-RUNS_MAX = 3
+RUNS_MAX = 10
 
 
 def is_rejected(checker: Path, folder: Path, name: str, seed: int) -> bool:
