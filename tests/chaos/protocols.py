@@ -137,6 +137,10 @@ class Poster:
             await asyncio.sleep(RETRY_SECONDS)
         raise NoResponse
 
+    async def change(self, path: str, **body: Any) -> Any:
+        """All retries have the same idempotency key, so the change takes effect at most once."""
+        return await self.post(path, body, {"Idempotency-Key": f"~auto.{uuid4()}"}, body.get("wait", 0))
+
 
 class Http:
     queue = "http"
@@ -145,38 +149,41 @@ class Http:
         self._poster = Poster(addresses)
         self.close = self._poster.close
 
-    async def _write(self, path: str, **body: Any) -> Any:
-        return await self._poster.post(path, body, {"Idempotency-Key": f"~auto.{uuid4()}"}, body.get("wait", 0))
-
     @asynccontextmanager
     async def lock(self, key: str) -> AsyncIterator[Hold | None]:
         owner, until = str(uuid4()), time.monotonic() + TTL_SECONDS
-        answer = await self._write("/lock/acquire", key=key, client_id=owner, ttl=TTL_SECONDS, wait=LOCK_WAIT_SECONDS)
+        answer = await self._poster.change(
+            "/lock/acquire", key=key, client_id=owner, ttl=TTL_SECONDS, wait=LOCK_WAIT_SECONDS
+        )
         yield Hold(answer["token"], lambda: time.monotonic() < until) if answer["ok"] else None
         if answer["ok"]:
-            await self._write("/lock/release", key=key, client_id=owner)
+            await self._poster.change("/lock/release", key=key, client_id=owner)
 
     async def send(self, payloads: Sequence[str]) -> None:
-        answer = await self._write("/queue/enq_batch", queue=self.queue, messages=[{"payload": p} for p in payloads])
+        answer = await self._poster.change(
+            "/queue/enq_batch", queue=self.queue, messages=[{"payload": p} for p in payloads]
+        )
         assert answer["ok"], answer
 
     async def receive(self, consume: Consume) -> None:
-        answer = await self._write("/queue/deq", queue=self.queue, max=50, wait=1, visibility=VISIBILITY_SECONDS)
+        answer = await self._poster.change(
+            "/queue/deq", queue=self.queue, max=50, wait=1, visibility=VISIBILITY_SECONDS
+        )
         if messages := answer.get("messages"):
             for message in messages:
                 consume(message["payload"])
             receipts = [{"msg_id": each["msg_id"], "receipt": each["receipt"]} for each in messages]
-            await self._write("/queue/ack_batch", messages=receipts)
+            await self._poster.change("/queue/ack_batch", messages=receipts)
 
     async def put(self, key: str, value: str) -> None:
-        answer = await self._write("/cache/put", key=key, val=value)
+        answer = await self._poster.change("/cache/put", key=key, val=value)
         assert answer["ok"], answer
 
     async def get(self, key: str) -> Any:
         return (await self._poster.post("/cache/get", {"key": key}, {}))["val"]
 
     async def increment(self, key: str) -> None:
-        answer = await self._write("/cache/incr", key=key)
+        answer = await self._poster.change("/cache/incr", key=key)
         assert answer["ok"], answer
 
 

@@ -1,7 +1,6 @@
 """Records the operations of clients on real nodes under faults, and lets Porcupine decide them. See README.md.
 
 recording       the format of an operation, and the clients' names and clock
-keyed_poster    the HTTP client of the programs
 cache_clients   the operations of the cache in each protocol
 cache           programs that read and write keys
 locks           programs that take exclusive and shared locks

@@ -7,9 +7,8 @@ import redis.asyncio
 
 import mufakat
 from bench.users import Address
-from tests.chaos.history.keyed_poster import KeyedPoster
 from tests.chaos.history.recording import Operation, outcome_of
-from tests.chaos.protocols import CALL_SECONDS, NoResponse, Redis
+from tests.chaos.protocols import CALL_SECONDS, NoResponse, Poster, Redis
 
 SWAP_SCRIPT = """
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
@@ -20,7 +19,7 @@ return 1
 
 class HttpCache:
     def __init__(self, addresses: Sequence[Address]) -> None:
-        self._poster = KeyedPoster(addresses)
+        self._poster = Poster(addresses)
         self.close = self._poster.close
         #: Whether the node served the latest read from its memory. Only HTTP reports that.
         self.was_local = False

@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 from uuid import uuid4
 
 from bench.users import Address
-from tests.chaos.history.keyed_poster import KeyedPoster
 from tests.chaos.history.recording import Caller, Operation, Recording, closing, nanoseconds, outcome_of
+from tests.chaos.protocols import Poster
 
 SLOTS = 2
 SHARED_SHARE, RENEWED_SHARE = 0.5, 0.2
@@ -49,7 +49,7 @@ class LockPrograms:
     async def finish(self) -> None:
         """Takes every lock again. The model lets a hold outlast its ttl, so it would accept one that never ends."""
         caller, use = Caller(self._recording, "http"), USES[0]._replace(wait_s=LAST_WAIT_SECONDS)
-        async with closing(KeyedPoster(self._addresses)) as poster:
+        async with closing(Poster(self._addresses)) as poster:
             for key in sorted(self._keys):
                 grant = Operation("lock", key, "acquire")
                 await _acquire(caller, poster, grant, str(uuid4()), use)
@@ -57,7 +57,7 @@ class LockPrograms:
 
     async def _keep_locking(self, use: Use) -> None:
         recording, caller = self._recording, Caller(self._recording, "http")
-        async with closing(KeyedPoster(self._addresses)) as poster:
+        async with closing(Poster(self._addresses)) as poster:
             while recording.is_running:
                 self._keys.add(key := recording.name(use.prefix, SLOTS))
                 grant = Operation("lock", key, "acquire", shared=recording.chance.random() < SHARED_SHARE)
@@ -66,7 +66,7 @@ class LockPrograms:
                     await self._hold(caller, poster, grant, owner, use)
                 await recording.pause(TRY_PAUSE_SECONDS)
 
-    async def _hold(self, caller: Caller, poster: KeyedPoster, grant: Operation, owner: str, use: Use) -> None:
+    async def _hold(self, caller: Caller, poster: Poster, grant: Operation, owner: str, use: Use) -> None:
         chance = self._recording.chance
         hold = {"key": grant.name, "client_id": owner, "token": grant.token}
         while True:
@@ -83,7 +83,7 @@ class LockPrograms:
             release.outcome = outcome_of((await poster.change("/lock/release", **hold))["ok"])
 
 
-async def _acquire(caller: Caller, poster: KeyedPoster, grant: Operation, owner: str, use: Use) -> None:
+async def _acquire(caller: Caller, poster: Poster, grant: Operation, owner: str, use: Use) -> None:
     grant.lifetime_ns, grant.has_waiters = nanoseconds(use.ttl_s), use.wait_s > 0
     body = {"key": grant.name, "client_id": owner, "mode": "S" if grant.shared else "X"}
     async with caller.call(grant):

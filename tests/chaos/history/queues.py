@@ -7,8 +7,8 @@ from typing import Any
 
 import mufakat
 from bench.users import Address
-from tests.chaos.history.keyed_poster import KeyedPoster
 from tests.chaos.history.recording import Caller, Operation, Recording, closing, nanoseconds, outcome_of
+from tests.chaos.protocols import Poster
 
 QUEUES, SENDERS, CONSUMERS = 2, 4, 6
 SEND_PAUSE_SECONDS, RECEIVE_PAUSE_SECONDS = 0.08, 0.02
@@ -40,7 +40,7 @@ class QueuePrograms:
         """Drains every queue. The model then requires that each sent message was acknowledged."""
         caller, until = Caller(self._recording, "http"), time.monotonic() + DRAIN_SECONDS_MAX
         urls = ["http://{}:{}".format(*each) for each in self._addresses]
-        async with closing(KeyedPoster(self._addresses)) as poster, mufakat.connect(urls) as client:
+        async with closing(Poster(self._addresses)) as poster, mufakat.connect(urls) as client:
             for queue in sorted(self._queues):
                 while time.monotonic() < until:
                     delivery, message_id = await _receive(caller, poster, queue, max(WAITS_SECONDS))
@@ -57,7 +57,7 @@ class QueuePrograms:
 
     async def _keep_sending(self) -> None:
         recording, caller = self._recording, Caller(self._recording, "http")
-        async with closing(KeyedPoster(self._addresses)) as poster:
+        async with closing(Poster(self._addresses)) as poster:
             while recording.is_running:
                 async with caller.call(
                     send := Operation("queue", self._queue(), "send", value=recording.new_value())
@@ -69,7 +69,7 @@ class QueuePrograms:
 
     async def _keep_consuming(self) -> None:
         recording, caller, chance = self._recording, Caller(self._recording, "http"), self._recording.chance
-        async with closing(KeyedPoster(self._addresses)) as poster:
+        async with closing(Poster(self._addresses)) as poster:
             while recording.is_running:
                 delivery, message_id = await _receive(caller, poster, self._queue(), chance.choice(WAITS_SECONDS))
                 if delivery.outcome == "ok":
@@ -81,7 +81,7 @@ class QueuePrograms:
                 await recording.pause(RECEIVE_PAUSE_SECONDS)
 
 
-async def _receive(caller: Caller, poster: KeyedPoster, queue: str, wait_s: float) -> tuple[Operation, str]:
+async def _receive(caller: Caller, poster: Poster, queue: str, wait_s: float) -> tuple[Operation, str]:
     """Returns the operation, and the id of its message if it got one."""
     receive, message_id = Operation("queue", queue, "receive", lifetime_ns=nanoseconds(VISIBILITY_SECONDS)), ""
     async with caller.call(receive):
@@ -95,7 +95,7 @@ async def _receive(caller: Caller, poster: KeyedPoster, queue: str, wait_s: floa
     return receive, message_id
 
 
-async def _use_receipt(caller: Caller, poster: KeyedPoster, kind: str, delivery: Operation, message_id: str) -> bool:
+async def _use_receipt(caller: Caller, poster: Poster, kind: str, delivery: Operation, message_id: str) -> bool:
     """Returns False after an unknown outcome. The model expects no further use of that receipt."""
     operation = Operation("queue", delivery.name, kind, value=delivery.value, receipt=delivery.receipt)
     body: dict[str, Any] = {"msg_id": message_id, "receipt": str(delivery.receipt)}
