@@ -10,7 +10,7 @@ from dataclasses import replace
 import click
 
 from mufakat_cli.output import confirm
-from mufakat_cli.reports import GroupReport
+from mufakat_cli.reports import GroupReport, NodeReport
 
 from ..backends.backend import Backend, NodeProcess
 from ..errors import ClusterError
@@ -65,29 +65,31 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     wait_live(backend, missing, timeout_seconds=context.timeout_seconds)
     for node in missing:
         echo(f"{node.id} is running{_pid(backend.process_of(node))} on {backend.host}:{node.client_port}.")
-    reports = fetch_statuses({node.id: backend.client(node) for node in missing}).values()
-    if any(not isinstance(report, str) and report.needed_releases for report in reports):
+    reports = _settled_reports(backend, missing)
+    if any(report.needed_releases for report in reports):
         echo(cluster_view_of(backend).too_old(node_ids))
+    # These warnings do not change the exit code, because scripts run `member add` or `repair` next.
     for report in reports:
-        if not isinstance(report, str) and report.refused and not report.needed_releases:
+        if report.refused and not report.needed_releases:
             warn(f"{report.id} cannot use its data of {', '.join(report.refused)}. `mufakat doctor` says why.")
-    _warn_about_empty_nodes(backend, missing)
+        if why := _why_empty(report):
+            warn(f"{report.id} is not ready: {why}.")
 
 
-def _warn_about_empty_nodes(backend: Backend, nodes: Sequence[Node]) -> None:
-    """Tells why a node without data stays unready. That is no failure, because scripts run `member add` next."""
+def _settled_reports(backend: Backend, nodes: Sequence[Node]) -> list[NodeReport]:
+    """Returns the reports of the responding nodes. Waits briefly until a leader admits or refuses each empty node."""
     for _ in poll(ADMISSION_SECONDS_MAX):
-        reasons = {
-            node_id: why
-            for node_id, report in fetch_statuses({node.id: backend.client(node) for node in nodes}).items()
-            if not isinstance(report, str)
-            for group, why in report.not_ready.items()
-            if group in report.groups and not report.groups[group].last_index
-        }
-        if all("`mufakat member add" in why for why in reasons.values()):
+        statuses = fetch_statuses({node.id: backend.client(node) for node in nodes}).values()
+        reports = [each for each in statuses if not isinstance(each, str)]
+        if all("`mufakat member add" in why for why in filter(None, map(_why_empty, reports))):
             break
-    for node_id, why in reasons.items():
-        warn(f"{node_id} is not ready: {why}.")
+    return reports
+
+
+def _why_empty(report: NodeReport) -> str:
+    """Returns why the node is not ready in a group of which it has no data, or "" if there is no such group."""
+    empty = [name for name in report.not_ready if name in report.groups and not report.groups[name].last_index]
+    return report.not_ready[empty[-1]] if empty else ""
 
 
 def _faults(backend: Backend, nodes: Sequence[Node]) -> dict[str, str]:
