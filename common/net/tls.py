@@ -233,7 +233,7 @@ def _test_handshake(
 ) -> list[int]:
     """Performs a handshake in memory. Returns the expiry of the certificate and of each issuer, in Unix seconds.
 
-    Both sides have the opposite of their `toggled` flags during the handshake.
+    `toggled` holds the verification flags that both sides invert for this handshake.
 
     Raises:
         TlsError: one side rejects the certificate of the other side.

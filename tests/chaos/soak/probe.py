@@ -46,10 +46,10 @@ class Heap(NamedTuple):
 
 
 class _Mallinfo(ctypes.Structure):
-    _fields_ = tuple(
-        (name, ctypes.c_size_t)
-        for name in "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost".split()  # noqa: SIM905
-    )
+    """`struct mallinfo2` of glibc."""
+
+    _NAMES = "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost"
+    _fields_ = tuple((name, ctypes.c_size_t) for name in _NAMES.split())
 
 
 class _Allocators(NamedTuple):
@@ -126,12 +126,14 @@ def _measure(file: Path) -> None:
             file.with_suffix(".new").write_text(json.dumps([heap, objects]))
             file.with_suffix(".new").replace(file)
     except Exception:
+        # The copy must never return into the node's code. The traceback in the node's log fails the soak test.
         traceback.print_exc()
     finally:
         os._exit(0)
 
 
 def _leak(bytes_per_s: float) -> None:
+    """Leaks small objects once a second. It follows the clock, so it catches up after a freeze."""
     leaked: Any = None
     leaked_bytes, began_s = 0, time.monotonic()
     while True:

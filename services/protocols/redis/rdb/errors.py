@@ -36,7 +36,7 @@ class Skippable(Unsupported):
 class MissingLzf(Exception):
     """The input has a compressed string, and the package that reads it is missing.
 
-    This is no `RdbError`, because the data is intact and must not be skipped.
+    This is not an `RdbError`, because the data is intact and must not be skipped.
     """
 
     def __str__(self) -> str:
