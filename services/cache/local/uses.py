@@ -92,7 +92,7 @@ class UseReporter:
         self._credit += CREDIT_PER_CHANGE * len(transitions)
         self._changes_until_review -= len(transitions)
         if transitions and (machine := self._node.machine).has_state:
-            # Estimate the written bytes from the first line. `parts` omits collections, whose writes are mostly small.
+            # Estimate the written bytes from the first line. `parts` omits collections, whose writes are small.
             key = transitions[0].key
             if (line := machine.inner.store.lines.parts[hash(key) & PART_MASK].get(key)) is not None:
                 self._bytes_until_review -= len(line.value) * len(transitions)
