@@ -22,10 +22,10 @@ from random import Random
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-from ..core.admission_state import FOUNDED_SUFFIX, is_founded
+from ..core.admission_state import FOUNDED_SUFFIX, RESTORED_PREFIX, is_original
 
-#: The first letter of an identity: assigned by the group's leader, or created by a restore.
-_GIVEN, _RESTORED = "g", "r"
+#: The first letter of an identity that the group's leader has assigned.
+_GIVEN = "g"
 #: The identity of a node with an empty log. It matches every identity.
 ANY_GROUP_ID = "*"
 #: Precedes the identity of a draft, which is a log whose first entry may still be replaced.
@@ -49,7 +49,7 @@ def given_group_id(*, wall_us: Callable[[], int] = wall_us, random: Random = SYS
 
 def restored_group_id(checksum: int, *, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
     """Returns a new, unique identity for a group that is restored from the backup with this checksum."""
-    return f"{_RESTORED}{wall_us():014x}-{random.randbytes(2).hex()}{checksum:08x}"
+    return f"{RESTORED_PREFIX}{wall_us():014x}-{random.randbytes(2).hex()}{checksum:08x}"
 
 
 def is_restored_from(group_id: str, checksum: int) -> bool:
@@ -62,7 +62,7 @@ def is_group_id(text: str) -> bool:
 
 
 def is_restored(group_id: str) -> bool:
-    return group_id.startswith(_RESTORED)
+    return group_id.startswith(RESTORED_PREFIX)
 
 
 def made_us(group_id: str) -> int:
@@ -74,9 +74,7 @@ def may_be_the_same(one: str, other: str) -> bool:
     """Returns False if these identities prove that the data belongs to two groups. True is no proof of one group."""
     if one == other or any(group_id.startswith((ANY_GROUP_ID, DRAFT_PREFIX)) for group_id in (one, other)):
         return True
-    return UNKNOWN_GROUP_ID in (one, other) and not any(
-        is_restored(group_id) or is_founded(group_id) for group_id in (one, other)
-    )
+    return UNKNOWN_GROUP_ID in (one, other) and not is_original(one) and not is_original(other)
 
 
 def described_group_id(group_id: str) -> str:

@@ -10,11 +10,18 @@ from .types import NO_NODE, Configuration, NodeId, Term
 
 #: The end of a group identity that is stored in the first entry of the group's log.
 FOUNDED_SUFFIX = "00000001"
+#: The first letter of an identity that a restore has created.
+RESTORED_PREFIX = "r"
 
 
 def is_founded(group_id: str) -> bool:
     """Returns True if the group's first entry holds this identity. Only bound disks count in that group."""
     return group_id[:1] == "g" and group_id.endswith(FOUNDED_SUFFIX)
+
+
+def is_original(group_id: str) -> bool:
+    """Returns True if the group has had this identity from its start. Only a group of an older release has not."""
+    return group_id.startswith(RESTORED_PREFIX) or is_founded(group_id)
 
 
 def needs_binding(configuration: Configuration, member: NodeId) -> bool:

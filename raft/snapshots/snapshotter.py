@@ -19,6 +19,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 from itertools import chain
 
 from mufakat_server.common.telemetry.logs import get_logger
@@ -233,6 +234,8 @@ class Snapshotter:
     async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes], payloads: StatePayloads) -> None:
         try:
             await payloads.complete()
+            if payloads.manifest or self._storage.payloads.last_number:
+                await self._disk.run_aside(partial(self._storage.claim_payloads, meta))
             await self.keeper.write(payloads)
             await self._save(meta, chunks, payloads.manifest)
             self._compact(meta)

@@ -301,6 +301,7 @@ class SnapshotReceiving:
     def _finish(self, snapshot_id: str) -> tuple[SnapshotMeta, Manifest, Lacking]:
         meta = self._storage.finish_snapshot(snapshot_id)
         manifest = self._storage.manifest_of(meta)
+        self._storage.claim_payloads(meta)
         return meta, manifest, lacking_in(self._storage.payloads, manifest)
 
     async def _advance(self, copy: PayloadCopy, chunk: SnapshotChunk) -> SnapshotChunkReply:

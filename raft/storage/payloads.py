@@ -15,10 +15,13 @@ from pathlib import Path
 
 from ..core.types import Index
 from ..payload_refs import LENGTH_SHIFT, Listed, Manifest, Payload, listed_in, listed_in_all, page_of
+from .atomic_file import write_atomically
 from .errors import CorruptPayloads, OutOfResources, UnknownFormat
 from .files import Files
 from .payload_file import PayloadFile, number_of, open_payload_file, write_payload_file
 
+#: This file has the identity of the group whose keys the payload files use.
+OWNER_NAME = "PAYLOAD_OWNER"
 #: The payloads of a new file have at most this many bytes, unless it has only one payload.
 FILE_BYTES = 16 << 20
 #: A file with fewer kept bytes is *small*. Small files are merged if there are more than `SMALL_FILES_MAX`.
@@ -49,6 +52,8 @@ class Payloads:
         self._held_pages: set[bytes] | None = None
         #: The files in which a compaction has met an unreadable payload since the last `settle`.
         self._stuck: set[PayloadFile] = set()
+        #: The group of the last `claim`, and whether the next new file must first record it.
+        self._owner, self._is_owner_due = b"", False
         #: The highest number that a file has had since the directory was opened.
         self.last_number = 0
         #: The manifest of the snapshot at `index`.
@@ -74,6 +79,24 @@ class Payloads:
     @property
     def file_bytes_max(self) -> int:
         return min(FILE_BYTES, self.limit_bytes)
+
+    def claim(self, group_id: str) -> None:
+        """Deletes all files, unless this group is known to have written them. Another group uses the same keys for
+        other payloads. No snapshot may be in effect."""
+        owner = group_id.encode() + b"\n"
+        if owner == self._owner:
+            return
+        if self._by_number and not self._is_recorded(owner):
+            self._delete([*self._by_number.values()])
+            self._files.sync_directory(self._directory)
+        self._owner, self._is_owner_due = owner, True
+
+    def _is_recorded(self, owner: bytes) -> bool:
+        try:
+            with closing(self._files.open_readonly(self._directory / OWNER_NAME)) as file:
+                return file.read(0, len(owner)) == owner
+        except FileNotFoundError:
+            return False
 
     def find(self, key: int, ref: int) -> Place | None:
         """Returns the newest file that contains the payload and the position in it, or None."""
@@ -235,6 +258,9 @@ class Payloads:
     def _write(self, payloads: Sequence[Payload]) -> None:
         if not payloads:
             return
+        if self._is_owner_due:
+            write_atomically(self._files, self._directory / OWNER_NAME, lambda file: file.write(0, self._owner))
+            self._is_owner_due = False
         self.last_number += 1
         file = write_payload_file(self._files, self._directory, self.last_number, payloads)
         for position, (key, ref) in enumerate(file.listed()):

@@ -10,6 +10,7 @@ from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
+from ..core.admission_state import is_original
 from ..core.ready import Persist
 from ..core.types import SnapshotMeta
 from ..payload_refs import Manifest
@@ -146,6 +147,11 @@ class Storage:
 
     # Methods for the snapshot thread. Recovery uses a snapshot file only if a record in the log (a *marker*) names
     # it. So a saved snapshot must then be passed to `mark_snapshot`, and a received snapshot to `write`.
+
+    def claim_payloads(self, meta: SnapshotMeta) -> None:
+        """Deletes payload files that may be left from another group. Call it before a snapshot relies on a file."""
+        if self._wal.snapshot is None and is_original(group_id := meta.configuration.group_id):
+            self.payloads.claim(group_id)
 
     def save_snapshot(self, meta: SnapshotMeta, chunks: Iterable[bytes], manifest: Manifest = ()) -> None:
         self._snapshots.save(meta, chunks, manifest, self._wal.snapshot)

@@ -51,6 +51,20 @@ def test_damage_at_any_offset_is_reported_and_can_be_replaced(damage: str, resta
         assert payloads.read(LISTED) == {each.key: each.data for each in THREE}
 
 
+@pytest.mark.parametrize(("writer", "is_kept"), [("ours", True), ("ours too", False), ("", False)])
+def test_a_claim_keeps_only_the_files_that_its_group_is_known_to_have_written(writer: str, is_kept: bool) -> None:
+    files = MemoryFiles()
+    before = Payloads(files, MEMORY_DIRECTORY)
+    if writer:
+        before.claim(writer)
+    before.add(THREE)
+
+    for payloads in (Payloads(files, MEMORY_DIRECTORY), Payloads(files, MEMORY_DIRECTORY)):
+        payloads.claim("ours")
+
+        assert payloads.lacking(LISTED) == ([] if is_kept else LISTED)
+
+
 def test_a_read_error_loses_only_the_payload_at_the_bad_sector(monkeypatch: pytest.MonkeyPatch) -> None:
     _, payloads, content = with_one_file()
     read, bad = MemoryFile.read, len(content) - 30

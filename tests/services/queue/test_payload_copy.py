@@ -316,3 +316,30 @@ def test_a_follower_waits_for_a_payload_that_the_leader_has_not_reported_as_dama
 
     group.wait_installed(seconds=CHUNK_TIMEOUT_S + 15)
     assert not group.follower.payloads.files.damaged
+
+
+@pytest.mark.parametrize("retained_bytes", [0, 10_000_000], ids=["by a snapshot", "by the log"])
+def test_a_node_that_catches_up_takes_no_payload_from_the_files_of_an_earlier_group(retained_bytes):
+    with backlog_of(COUNT, MUFAKAT_LOG_RETAINED_BYTES_MAX=str(retained_bytes)) as backlog:
+        world, (files, (path, *_)) = backlog.world, backlog.files("n3")
+        # An interrupted copy also leaves a node with payload files but without a log.
+        for name in files.names(path.parent):
+            if name.endswith((".wal", ".snapshot")):
+                files.remove(path.with_name(name))
+        world.nodes["n3"].kill()
+        for name in ("n1", "n2"):
+            world.nodes[name].lose_disk()
+            world.nodes[name].start()
+        world.until(lambda: world.leader("queue"), 60, "a new group has a leader")
+        backlog.sent = 0
+        backlog.fill(COUNT, fields=lambda number: {"payload": twin_of(number)})
+
+        world.nodes["n3"].start()
+        world.until_all_serve()
+        world.until(lambda: backlog.on_disk("n3"), 30, "n3 has payloads on disk")
+
+        replica = backlog.replica("n3")
+        stored = replica.payloads.files.read([*listed_in_all(replica.payloads.files.manifest)])
+        assert bool(replica.snapshotter.installed) == (not retained_bytes)
+        assert {data[1:2] for data in stored.values()} == {b"x"}
+        assert backlog.drain(at="n3") == [*map(twin_of, range(COUNT))]
