@@ -23,6 +23,8 @@ LINES_BYTES_MAX = 256 << 20
 #: File name endings of JSON Lines.
 LINES_SUFFIXES = (".jsonl", ".ndjson", ".jsonlines")
 
+UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
 HELP = "VALUE is JSON, or else text. @FILE reads it from a file, and - from standard input."
 
 _GAP = r"(?: \s | (?<!\S) (?: (?://|\#)[^\n]*+ | /\*.*?\*/ ) )"
@@ -57,8 +59,15 @@ _LINE_BREAK = re.compile(r"\r\n|\r|\n")
 _MALFORMED = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
 
 
+def duration_seconds(text: str) -> int | None:
+    """Returns the length of a duration with units, such as `1h30m`, or None for another text."""
+    if not re.fullmatch(r"([0-9]{1,9}[smhd])+", text):
+        return None
+    return sum(int(count) * UNIT_SECONDS[unit] for count, unit in re.findall(r"(\d+)(.)", text))
+
+
 class Seconds(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
-    """A finite duration in seconds, at most `most`. If `above` is true, it must be above 0."""
+    """A finite duration in seconds or with units, at most `most`. If `above` is true, it must be above 0."""
 
     name = "seconds"
 
@@ -70,7 +79,7 @@ class Seconds(click.ParamType):  # type: ignore[type-arg]  # not generic before 
         try:
             number = float(value)
         except ValueError:
-            number = nan
+            number = nan if (length := duration_seconds(value)) is None else float(length)
         if not isfinite(number) or number < 0 or (self._above and not number):
             self.fail(f"{value!r} is not a number of seconds{' above 0' * self._above}.", param, context)
         if number > self._most:
@@ -142,6 +151,11 @@ def lines_of(given: str, *, is_text: bool = False) -> "dict[int, str | Raw]":
                 raise click.BadParameter(
                     f"{_name_of(given)} is one JSON value on several lines. Without --lines, it is one message. "
                     "`jq -c '.[]'` puts each element of an array on its own line."
+                )
+            if line.rstrip().endswith(("{", "[")):
+                raise click.BadParameter(
+                    f"{_name_of(given)}, line {number}: a value continues on the next line. "
+                    "`jq -c .` puts each JSON value on its own line. For text, use --text."
                 )
             raise click.BadParameter(
                 f"{_name_of(given)}, line {number}: {error}. Each line must be one JSON value; for text, use --text."

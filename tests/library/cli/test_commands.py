@@ -487,6 +487,8 @@ def test_closed_standard_input_gives_a_short_error(node):
         (("cache", "put", "a", "-15"), "Put a negative number at the end, after `--`"),
         (("lock", "acquire", "a", "--ttl", "inf"), "'inf' is not a number of seconds above 0"),
         (("lock", "acquire", "a", "--wait", "3601"), "at most 3600 seconds"),
+        (("lock", "acquire", "a", "--wait", "1h1s"), "at most 3600 seconds"),
+        (("lock", "acquire", "a", "--ttl", "0m"), "'0m' is not a number of seconds above 0"),
         (("lock", "acquire", ""), "`key` is empty"),
         (("lock", "acquire", "a", "--owner", ""), "`client_id` is empty"),
         (("lock", "acquire", "a", "--ttl", "1e99"), "`ttl` must be at most"),

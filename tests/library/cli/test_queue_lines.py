@@ -40,6 +40,12 @@ def test_one_value_on_several_lines_is_explained(cli, key, data):
     assert 2 == result.exit_code and "Standard input is one JSON value on several lines" in result.stderr
 
 
+def test_several_formatted_values_are_explained(cli, key):
+    result = cli("queue", "send", "--lines", key, "-", stdin='{\r\n  "a": 1\r\n}\r\n{\r\n  "a": 2\r\n}\r\n')
+
+    assert 2 == result.exit_code and "line 1: a value continues on the next line. `jq -c .`" in result.stderr
+
+
 def test_failed_batch_is_named_and_a_key_prevents_duplicates(cli, key, monkeypatch):
     monkeypatch.setattr(_values, "BATCH_MAX", 2)
     words = ("queue", "send", "--lines", "--text", "--key", key, key, "-")

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 
 from ..output import visible, warn
+from ..values import UNIT_SECONDS, duration_seconds
 
 if TYPE_CHECKING:
     from mufakat import Client
@@ -52,7 +53,6 @@ RECORD_SECONDS = 2.0
 #: The longest interval of `--every`. A lock remembers its last period for 400 days.
 EVERY_DAYS_MAX = 366
 
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _LIKE_A_DURATION = re.compile(
     r"(\d{1,3}(?:[.,]\d+)? ?(?:ms|s|m|h|d|w|y|(?:sec|second|min|minute|hr|hour|day|week|month|year)s?) ?)+"
     r"|\d+[smh]|PT?(\d+[smhd])+",
@@ -109,11 +109,9 @@ def period_of(given: str | None, start: str | None, every: str | None = None) ->
 
 def _name_of_interval(every: str, moment: datetime) -> str:
     """Returns the name of the interval that contains `moment`. Intervals are counted from 1970-01-01 00:00 UTC."""
-    if re.fullmatch(r"([0-9]{1,9}[smhd])+", every):
-        length = sum(int(count) * _SECONDS[unit] for count, unit in re.findall(r"(\d+)(.)", every))
-        if 0 < length <= EVERY_DAYS_MAX * _SECONDS["d"]:
-            start = datetime.fromtimestamp(moment.timestamp() // length * length, UTC)
-            return f"{start:%Y-%m-%dT%H:%M:%SZ}/PT{length}S"
+    if (length := duration_seconds(every)) and length <= EVERY_DAYS_MAX * UNIT_SECONDS["d"]:
+        start = datetime.fromtimestamp(moment.timestamp() // length * length, UTC)
+        return f"{start:%Y-%m-%dT%H:%M:%SZ}/PT{length}S"
     raise click.UsageError(
         f"--every is {every!r}. It must be a duration such as 30s, 15m, 1h30m or 2d, and at most {EVERY_DAYS_MAX}d."
     )

@@ -26,7 +26,7 @@ PAGE_MAX = 100
 @click.argument("value")
 @click.option("--cron", help='A cron expression: "0 8 * * MON" is every Monday at 08:00.')
 @click.option("--zone", help="The time zone of --cron, such as Europe/Berlin. Default: UTC.")
-@click.option("--every", type=Seconds(above=True), help="A fixed interval, instead of --cron.")
+@click.option("--every", type=Seconds(above=True), help="A fixed interval, such as 90 or 15m, instead of --cron.")
 @click.option(
     "--missed",
     type=click.Choice(("none", "last", "all")),
