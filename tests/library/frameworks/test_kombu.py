@@ -4,6 +4,7 @@ import asyncio
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import quote
@@ -62,6 +63,26 @@ def received(connection: Connection, queue: Queue, count: int, **options: Any) -
         while len(messages) < count:
             connection.drain_events(timeout=10)
     return messages
+
+
+def test_channel_closes_while_another_thread_removes_a_confirmed_batch(url):
+    """Without the GIL, the client's thread can change the set between two steps of an iteration."""
+
+    class Changing(set):
+        def __iter__(self):
+            for each in super().__iter__():
+                yield each
+                self.discard(each)
+
+    confirmed = Future()
+    confirmed.set_result(None)
+    with Connection(url) as connection:
+        channel = connection.channel()
+        channel._settler.pending = Changing([confirmed])
+
+        channel.close()
+
+        assert channel.closed
 
 
 def test_closing_a_connection_requeues_its_unacknowledged_messages(url, key, mk):
