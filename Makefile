@@ -33,6 +33,7 @@ DOWNLOAD := $(BIN)/python -m pip download --quiet --disable-pip-version-check --
 # The lock files cover every platform and every supported Python. Versions that still fit are not upgraded.
 COMPILE := $(BIN)/uv pip compile --quiet --no-config --universal --python-version 3.11 --fork-strategy fewest \
 	--generate-hashes --only-binary :all: --custom-compile-command 'make lock'
+UPGRADING = $(if $(UPGRADE),$(if $(filter all,$(UPGRADE)),--upgrade,--upgrade-package $(UPGRADE)))
 BUILD_REQUIRES := import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"], sep="\n")
 
 # tests/selection.py assigns the tests to groups.
@@ -199,13 +200,13 @@ release: $(DEV)  ## build, test and tag a release in dist/: VERSION=1.2.3; TESTS
 
 lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRADE=package also upgrades
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra dev --output-file $(LOCKS)/dev.txt \
-		$(if $(UPGRADE),$(if $(filter all,$(UPGRADE)),--upgrade,--upgrade-package $(UPGRADE)))
+		$(UPGRADING)
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --constraint $(LOCKS)/dev.txt \
 		--no-annotate --output-file $(LOCKS)/run.txt --upgrade
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra test --constraint $(LOCKS)/dev.txt \
 		--no-annotate --output-file $(LOCKS)/test.txt --upgrade
 	@$(COMPILE) pyproject.toml --extra bench --constraint $(LOCKS)/dev.txt --no-annotate \
-		--output-file $(LOCKS)/bench.txt $(if $(UPGRADE),--upgrade)
+		--output-file $(LOCKS)/bench.txt $(UPGRADING)
 
 # Installations
 
