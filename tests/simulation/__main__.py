@@ -33,6 +33,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--payloads", action="store_true", help="keep most payloads of the queue on disk, and damage their files")
     add("--space", action="store_true", help="fill small disks while nodes stop and return, and empty them again")
     add("--health", action="store_true", help="compare runs with and without the verdicts of sickness")
+    add("--harms-max", type=int, default=0, help="with --health: pass although this many seeds show a harm")
     add("--seed", type=int, help="the first seed; with --selftest, the stored seeds are then not used")
     add("--seeds", type=int, help="the number of seeds; with --selftest, the maximum for one bug")
     add("--workers", type=int, default=0, help="the number of processes; default: one for each CPU")
@@ -90,7 +91,7 @@ def main() -> int:
     if arguments.space:
         return report(space.run_seed, common=space.SITUATIONS, seeds_per_process=1)
     if arguments.health:
-        return report(health.run_seed, common=health.SITUATIONS)
+        return report(health.run_seed, common=health.SITUATIONS, harms_max=arguments.harms_max)
     skipped = Skipped(arguments.without_faults, arguments.without_clients)
     common = [f"fault: {kind}" for kind in FAULT_WEIGHTS]
     rare = (*FAULTS, *SITUATIONS, *OBSERVATIONS, *LARGE_COMMITS)

@@ -28,6 +28,8 @@ class Outcome:
     cover: Counter[str] = field(default_factory=Counter)
     failure: str = ""
     phase: str = ""
+    #: True if the only failure is that a verdict of sickness has delayed or failed requests.
+    is_harm: bool = False
     #: The stack trace of the failure, and the last events before it.
     detail: str = ""
     story: list[str] = field(default_factory=list)
@@ -48,11 +50,12 @@ def report_campaign(
     on_failure: Callable[[Outcome], None],
     seeds_per_process: int | None = None,
     majority: tuple[str, str] | None = None,
+    harms_max: int = 0,
 ) -> int:
     """Runs the seeds, prints a summary, and returns the exit code. `majority` names two coverage counters. The first
-    must be more than half of their sum."""
+    must be more than half of their sum. Up to `harms_max` harms are reported, but leave the exit code at 0."""
     began, cover = time.monotonic(), Counter[str]()
-    count = failed = events = digest = cpu_seconds = 0
+    count = failed = harms = events = digest = cpu_seconds = 0
     shown = began
     with get_context("fork").Pool(workers or cores(), maxtasksperchild=seeds_per_process) as pool:
         for outcome, seconds in pool.imap_unordered(partial(_timed, run_seed), seeds):
@@ -64,7 +67,7 @@ def report_campaign(
                 print(f"  {count} of {len(seeds)} seeds after {shown - began:.0f} s", flush=True)
             if outcome.failure:
                 on_failure(outcome)
-                failed += 1
+                failed, harms = failed + 1, harms + outcome.is_harm
                 if failed == FAILURES_MAX:
                     break
     if coverage:
@@ -74,6 +77,8 @@ def report_campaign(
         f"{count} seeds from {seeds.start}: {failed} failed; {events} events, digest {digest:08x}; "
         f"{time.monotonic() - began:.0f} s, {cpu_seconds:.1f} s of CPU time"
     )
+    if harms_max:
+        print(f"{harms} of the failures are harms of a verdict; {harms_max} are allowed")
     wanted = {*(common if count >= SEEDS_FOR_COMMON else ()), *(rare if count >= SEEDS_FOR_RARE else ())}
     missing = sorted(name for name in wanted if not cover[name])
     if missing:
@@ -83,7 +88,7 @@ def report_campaign(
         most, rest = (cover[name] for name in majority)
         is_minority = most <= rest and count >= SEEDS_FOR_COMMON
         print(f"{majority[0]}: {most} of {most + rest}, {most / max(1, most + rest):.0%}" + ", too few" * is_minority)
-    return 1 if failed or missing or is_minority else 0
+    return 1 if failed > min(harms, harms_max) or missing or is_minority else 0
 
 
 def _timed(run_seed: Callable[[int], Outcome], seed: int) -> tuple[Outcome, float]:

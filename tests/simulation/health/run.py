@@ -217,6 +217,7 @@ def run_seed(seed: int) -> Outcome:
         outcome.cover["health: a node is sick"] += 1
         try:
             outcome.failure = _compare(plan, acting)
+            outcome.is_harm = bool(outcome.failure)
         except WorldFailed as error:
             outcome.failure = str(error)
     outcome.detail += str(plan)
