@@ -34,7 +34,7 @@ from mufakat_server.common.names import has_alias
 from mufakat_server.common.settings.config import SETTINGS, Setting, Settings
 from mufakat_server.services.base.api.answers import NotDone, NotKept
 from mufakat_server.services.base.api.errors import READ, REFUSALS
-from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text, default_role
+from mufakat_server.services.base.api.operation import Kind, Operation, Text, default_role
 from mufakat_server.services.cache.replicated.directory import STATES, TRANSITIONS
 from mufakat_server.services.cache.replicated.directory import Event as OfLine
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
@@ -54,6 +54,22 @@ PAGES = (
 
 #: Fields that any response may have. The page describes them once, so the tables omit them.
 _OF_EVERY_ANSWER = frozenset({"ok", "replayed", "detail", "reason"})
+#: Operations that mainly serve the `mufakat` command and the web page. The page only names them.
+_OF_TOOLS = frozenset({
+    "lock.history", "queue.history", "queue.activity", "cache.history", "node.history", "node.backups",
+    "admin.repair", "admin.record_backup", "admin.begin_restore", "admin.restore_part", "admin.finish_restore",
+    "admin.undo_restore", "admin.check_payloads", "admin.payload_check",
+})  # fmt: skip
+#: Errors whose name and `detail` say enough. The page only names them.
+_PLAIN_REFUSALS = frozenset({
+    "bad_request", "unauthenticated", "no_such_route", "method_not_allowed", "too_slow", "not_an_integer",
+    "out_of_range", "membership_refused", "restore_refused", "transfer_failed", "too_large", "unsupported_media_type",
+    "idempotency_key_reused", "internal", "no_leader", "no_quorum", "stopping",
+})  # fmt: skip
+#: Families whose tables omit the responses.
+_OF_OPERATORS = ("node", "admin")
+#: A table refers to `/docs` instead of listing more response fields than this.
+_FIELDS_MAX = 8
 #: Units for durations (in seconds) and sizes (in bytes), largest first.
 _SPANS = {"days": 86_400, "hours": 3_600, "minutes": 60}
 _SIZES = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10}
@@ -87,7 +103,13 @@ def refusals() -> Iterator[str]:
     yield "| error | meaning |"
     yield "|---|---|"
     for reason, refusal in REFUSALS.items():
-        yield f"| {refusal.status} `{reason}` | {refusal.when.partition(' Not executed')[0]} |"
+        if reason not in _PLAIN_REFUSALS:
+            yield f"| {refusal.status} `{reason}` | {refusal.when.partition(' Not executed')[0]} |"
+
+
+def plain_refusals() -> Iterator[str]:
+    """Yields the errors that the table omits."""
+    yield from _wrapped(f"{each.status} `{reason}`" for reason, each in REFUSALS.items() if reason in _PLAIN_REFUSALS)
 
 
 def _listed(reasons: Iterable[str]) -> str:
@@ -96,11 +118,25 @@ def _listed(reasons: Iterable[str]) -> str:
 
 def operations(family: str) -> Iterator[str]:
     """Yields the table of a family's operations with their field names. The OpenAPI document describes the fields."""
-    yield "| operation | request | response |"
-    yield "|---|---|---|"
+    has_responses = family not in _OF_OPERATORS
+    yield "| operation | request |" + " response |" * has_responses
+    yield "|---|---|" + "---|" * has_responses
     for each in OPERATIONS:
-        if each.name.startswith(f"{family}."):
-            yield f"| {_route(each)}: {_what(each)} | {_listed(_request(each.body))} | {_answer(each)} |"
+        if each.name.startswith(f"{family}.") and each.name not in _OF_TOOLS:
+            row = f"| {_route(each)}: {_what(each)} | {_listed(_request(each.body))} |"
+            yield f"{row} {_answer(each)} |" if has_responses else row
+
+
+def of_tools() -> Iterator[str]:
+    """Yields the routes of the operations that the tables omit."""
+    named = (each for each in OPERATIONS if each.name in _OF_TOOLS)
+    yield from _wrapped(f"`{each.at.method} {path}`" for each in named for path in each.paths)
+
+
+def _wrapped(items: Iterable[str]) -> Iterator[str]:
+    """Yields the lines of a list that ends a sentence. No item is split at a space."""
+    text = ", ".join(item.replace(" ", "\N{NO-BREAK SPACE}") for item in items)
+    return (line.replace("\N{NO-BREAK SPACE}", " ") for line in textwrap.wrap(f"{text}.", _LINE_WIDTH))
 
 
 def _route(operation: Operation) -> str:
@@ -111,7 +147,8 @@ def _route(operation: Operation) -> str:
 
 
 def _what(operation: Operation) -> str:
-    if operation.right == default_role(operation.at.method):
+    usual = "admin" if operation.name.startswith("admin.") else default_role(operation.at.method)
+    if operation.right == usual:
         return operation.sentence
     return f"{operation.sentence} " + ("No token." if operation.right == "public" else f"Role `{operation.right}`.")
 
@@ -144,7 +181,8 @@ def _answer(operation: Operation) -> str:
     done = dict.fromkeys(name for kind in kinds if not issubclass(kind, NotDone) for name in _told(kind))
     reasons = dict.fromkeys(reason for kind in kinds if issubclass(kind, NotDone) for reason in _reasons(kind))
     own = [reason for reason in operation.refuses if REFUSALS[reason].status == CONFLICT]
-    parts = (_listed(done), f"reasons: {_listed(reasons)}" if reasons else "", f"409: {_listed(own)}" if own else "")
+    fields = _listed(done) if len(done) <= _FIELDS_MAX else "see `/docs`"
+    parts = (fields, f"reasons: {_listed(reasons)}" if reasons else "", f"409: {_listed(own)}" if own else "")
     return "; ".join(filter(None, parts))
 
 
@@ -162,23 +200,12 @@ def _reasons(kind: type) -> Iterable[Any]:
     return found.values
 
 
-def _promising(promise: str) -> Callable[[], Iterator[str]]:
-    """Returns a table function that lists the operations with the guarantee `promise`."""
-
-    def names() -> Iterator[str]:
-        yield _listed(each.name for each in OPERATIONS if _promise(each) == promise)
-
-    return names
-
-
-def _promise(operation: Operation) -> str:
-    if operation.name == "admin.transfer_leader":
-        # It needs a majority, but neither reads nor changes replicated data.
-        return ""
-    if not set(operation.refuses) >= set(READ):
-        return "look"
-    is_backup = operation.name.startswith("admin.backup")
-    return "read" if operation.right == "reader" or operation.at.method == GET or is_backup else "change"
+def node_local() -> Iterator[str]:
+    """Yields the operations that need no majority, apart from the family `node`, which never needs one."""
+    # `admin.transfer_leader` needs a majority, but neither reads nor changes replicated data.
+    local = [each.name for each in OPERATIONS if not set(each.refuses) >= set(READ)]
+    assert all(each.name in local for each in OPERATIONS if each.name.startswith("node."))
+    yield from _wrapped(f"`{name}`" for name in local if not name.startswith(("node.", "admin.transfer_leader")))
 
 
 def transitions() -> Iterator[str]:
@@ -204,12 +231,15 @@ class Bound(NamedTuple):
 
 def of_requests() -> Iterator[str]:
     """Yields the table of request field limits, one row per range. A range names its operations if another
-    operation has a field of the same name without that range."""
+    operation has a field of the same name without that range. Operations for operators and tools are omitted, and so
+    are ranges that end only at the largest 64-bit integer."""
+    shown = [each for each in OPERATIONS if each.name not in _OF_TOOLS and not each.name.startswith(_OF_OPERATORS)]
     found: dict[Bound, list[str]] = {}
-    for operation in OPERATIONS:
+    for operation in shown:
         for bound in dict.fromkeys(_bounds("", type_info(operation.body))):
-            found.setdefault(bound, []).append(operation.name)
-    fields_of = {operation.name: set(_field_names(type_info(operation.body))) for operation in OPERATIONS}
+            if bound.most != 2**63 - 1:
+                found.setdefault(bound, []).append(operation.name)
+    fields_of = {operation.name: set(_field_names(type_info(operation.body))) for operation in shown}
     rows: dict[str, list[str]] = {}
     for bound, names in sorted(found.items()):
         most = _shown(bound.most, _SPANS) if bound.of == "seconds" else next(_sized(bound.field, bound.most))
@@ -280,20 +310,12 @@ def _fixed() -> Iterator[tuple[str, FixedLimit, str]]:
             yield group, limit, next(_sized(limit.name, limit.value(machine, Settings())))
 
 
-def of_rejecting() -> Iterator[str]:
-    """Yields the table of the fixed limits at which requests are rejected."""
-    yield "| group and limit | value | meaning |"
-    yield "|---|---|---|"
-    for group, limit, value in _fixed():
-        if limit.when_full == "rejects":
-            yield f"| {group} `{limit.name}` | {value} | {limit.what} |"
-
-
-def of_bookkeeping() -> Iterator[str]:
-    """Yields the other fixed limits, one list item per group. `GET /admin/limits` describes them."""
+def of_fixed(*, rejecting: bool) -> Iterator[str]:
+    """Yields the fixed limits that reject requests, or the others, one list item per group. `GET /admin/limits`
+    describes them."""
     found: dict[str, list[str]] = {}
     for group, limit, value in _fixed():
-        if limit.when_full != "rejects":
+        if (limit.when_full == "rejects") == rejecting:
             found.setdefault(group, []).append(f"`{limit.name}` {value}")
     for group, limits in found.items():
         yield from textwrap.wrap(f"- {group}: {', '.join(limits)}", _LINE_WIDTH, subsequent_indent="  ")
@@ -310,6 +332,14 @@ _SETTING_SECTIONS = {
     "snapshot_entries": "Raft log",
     "backup_age_hours_max": "Backups",
 }
+#: Settings that few users change, or that another page explains. The page gives only their defaults and ranges.
+_TUNING = frozenset({
+    "redis_port_busy", "site_internal", "cluster_id_file", "sick_delay_ms", "sick_leader_transfer",
+    "header_timeout_ms", "body_timeout_ms", "body_bytes_per_second_min", "proposals_max", "proposals_bytes_max",
+    "watchers_max", "watch_bytes_max", "waiter_gone_ms", "cache_items_max", "cache_script_ms_max",
+    "cache_patterns_max", "wal_segment_bytes", "peer_port", "cache_policy", "log_file_bytes_max",
+    "cache_lines_bytes_max",
+})  # fmt: skip
 
 
 def of_settings() -> Iterator[str]:
@@ -317,7 +347,17 @@ def of_settings() -> Iterator[str]:
     for each in SETTINGS:
         if heading := _SETTING_SECTIONS.get(each.field):
             yield from ("", f"## {heading}", "", "| variable | default, range | meaning |", "|---|---|---|")
-        yield f"| `{each.variable}` | {_default_and_range(each)} | {each.doc} |"
+        if each.field not in _TUNING:
+            yield f"| `{each.variable}` | {_default_and_range(each)} | {each.doc} |"
+
+
+def of_tuning() -> Iterator[str]:
+    """Yields the table of the remaining settings. `mufakat serve --help` describes them."""
+    yield "| variable | default, range |"
+    yield "|---|---|"
+    for each in SETTINGS:
+        if each.field in _TUNING:
+            yield f"| `{each.variable}` | {_default_and_range(each)} |"
 
 
 def _default_and_range(setting: Setting) -> str:
@@ -368,14 +408,17 @@ def redis_commands() -> Iterator[str]:
 #: Marker text -> function that generates the table. The tables of operations are handled separately.
 _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     "refusals": refusals,
+    "plain refusals": plain_refusals,
     "transitions": transitions,
     "redis commands": redis_commands,
-    **{f"operations that {promise}": _promising(promise) for promise in ("change", "read", "look")},
+    "operations for tools": of_tools,
+    "local operations": node_local,
     "bounds of requests": of_requests,
     "limits of groups": of_groups,
-    "fixed limits": of_rejecting,
-    "limits of bookkeeping": of_bookkeeping,
+    "fixed limits": lambda: of_fixed(rejecting=True),
+    "limits of bookkeeping": lambda: of_fixed(rejecting=False),
     "settings": of_settings,
+    "further settings": of_tuning,
 }
 
 
