@@ -150,8 +150,10 @@ class Storage:
 
     def claim_payloads(self, meta: SnapshotMeta) -> None:
         """Deletes payload files that may be left from another group. Call it before a snapshot relies on a file."""
-        if self._wal.snapshot is None and is_original(group_id := meta.configuration.group_id):
-            self.payloads.claim(group_id)
+        if self._wal.snapshot is None:
+            group_id = meta.configuration.group_id
+            # A group of an older release may get its identity between two claims, which must not delete its files.
+            self.payloads.claim(group_id if is_original(group_id) else "older")
 
     def save_snapshot(self, meta: SnapshotMeta, chunks: Iterable[bytes], manifest: Manifest = ()) -> None:
         self._snapshots.save(meta, chunks, manifest, self._wal.snapshot)

@@ -27,6 +27,7 @@ from pathlib import Path
 from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.raft.admission.group_identity import restored_group_id
 from mufakat_server.raft.core.types import Configuration, NodeId, SnapshotMeta
+from mufakat_server.raft.payload_refs import listed_in_all
 from mufakat_server.raft.payloads.keeper import StatePayloads
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.checking import Progress, no_progress
@@ -129,7 +130,9 @@ def _replace(directories: Sequence[Path], stamp: str) -> None:
 
 def _write_payloads(recovery: Recovery, directory: Path, progress: Progress) -> None:
     REAL_FILES.make_directory(directory)
-    share_files(recovery.disk.directory, directory, progress)
+    # A disk without a snapshot has all payloads in its log, and its files may be left from another group.
+    if any(key not in recovery.payloads.in_memory for key, _ in listed_in_all(recovery.payloads.manifest)):
+        share_files(recovery.disk.directory, directory, progress)
     with closing(open_storage(directory)[0]) as storage:
         storage.payloads.use(recovery.meta.index, recovery.payloads.manifest)
         for payloads in in_files(recovery.payloads.in_memory.values()):

@@ -6,13 +6,15 @@ import socket
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
+from zlib import crc32
 
 import pytest
 
-from mufakat_server.raft.payload_refs import page_of
+from mufakat_server.raft.payload_refs import Payload, page_of, ref_of
 from mufakat_server.raft.storage import CorruptSnapshot, payloads
 from mufakat_server.raft.storage.backup import BackupEncoder, backup_chunks, backup_payloads, verify_backup
-from mufakat_server.raft.storage.files import RealFile
+from mufakat_server.raft.storage.files import REAL_FILES, RealFile
+from mufakat_server.raft.storage.payload_file import write_payload_file
 from mufakat_server.services.queue.replicated.commands import Cancel
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.node_client import NodeClient
@@ -20,6 +22,7 @@ from mufakat_server.services.tools.launcher.recovery.backups import back_up_disk
 from mufakat_server.services.tools.offline import payloads as offline_payloads
 from mufakat_server.services.tools.offline.restore import load_backup, write_group
 from mufakat_server.services.tools.offline.verification import verify_with_payloads
+from tests.collisions import FREE_LETTERS, with_checksum
 from tests.services.payload_disks import QueueDisk, damage_payload, payload_files, sent, stored_in
 from tests.services.tools.commands import content_of, restore, run, told
 
@@ -164,6 +167,18 @@ def test_a_recovery_links_the_payload_files_and_adds_the_payloads_of_the_log(dis
     assert stored_in(disk.directory) == ALL and "damaged" not in output
     assert [path.stat().st_nlink for path in payload_files(disk.directory)] == [2, 2, 2, 1]
     assert run("wal", "verify", disk.directory).exit_code == 0
+
+
+def test_a_recovery_without_a_snapshot_uses_no_file_of_an_earlier_group(tmp_path):
+    disk, ours = QueueDisk(tmp_path / "node1" / "data" / "queue").send(1), sent([1])[1]
+    twin = (
+        b'"%s"' % with_checksum("x" * (len(ours) - 2 - FREE_LETTERS), crc32(ours), before=b'"', after=b'"').encode()
+    )
+    write_payload_file(REAL_FILES, disk.directory, 1, [Payload(1, ref_of(ours), twin)])
+
+    recover(disk)
+
+    assert ref_of(twin) == ref_of(ours) and stored_in(disk.directory) == {1: ours}
 
 
 def test_a_recovery_without_hard_links_copies_the_files_around_a_bad_sector(tmp_path):
