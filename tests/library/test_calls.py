@@ -213,7 +213,7 @@ async def test_a_timeout_over_http_is_named_in_the_error():
         async with ClientSession() as session:
             address = f"http://127.0.0.1:{silent.getsockname()[1]}"
             health = http.Health(None, frozenset(), None)
-            link = http.HttpLink(http.Sessions(session, session), address, {}, health, None)
+            link = http.HttpLink(http.Sessions(session, session, session), address, {}, health, None)
 
             with pytest.raises(NodeLost, match=r": timed out$"):
                 await link.ask("lock.status", {"key": "a"}, None, 0.05)

@@ -17,6 +17,7 @@ from mufakat._connection import nodes, subscription
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket
 from mufakat.testing import simulated_cluster
+from mufakat_server.raft.requests import flow_control
 from mufakat_server.services.protocols.http.stream import route, stream, waiting
 
 LIMIT = 4
@@ -121,6 +122,35 @@ def test_a_slow_job_keeps_its_message_lock_and_fill_lease(run, seed):
             assert (stats["ready"], stats["in_flight"]) == (0, 0)
             assert (len(computed), await other.cache().get("report")) == (1, "sum")
             await other.lock("billing", wait=0).acquire()
+
+    run(story)
+
+
+@pytest.mark.parametrize("run", ["stream", "http"], indirect=True)
+@pytest.mark.parametrize("count", [20, 200])
+@pytest.mark.parametrize("renewal", ["lock.renew", "lock.renew_many", "queue.extend", "cache.renew"])
+def test_a_renewal_overtakes_the_other_commands_of_its_client(run, renewal, count, monkeypatch):
+    """The burst uses up the stream's requests and its quota of commands, or a pool of connections."""
+    monkeypatch.setattr(open_session, "__defaults__", (1,))
+    monkeypatch.setattr(stream, "REQUESTS_MAX", count)
+    monkeypatch.setattr(flow_control.ClientQuota, "_limit", lambda _: 1)
+
+    async def story(client, other):
+        hold = {"key": "billing", "client_id": "me"}
+        token = (await client.ask("lock.acquire", hold))["token"]
+        await client.queue("jobs").send("invoice")
+        delivery = await client.ask("queue.deq", {"queue": "jobs"})
+        fill = await client.ask("cache.get", {"key": "report", "lease_ttl": 60})
+        body, *command = {
+            "lock.renew": ({**hold, "ttl": 60}, "lock.acquire", hold),
+            "lock.renew_many": ({"locks": [{**hold, "token": token}], "ttl": 60}, "lock.acquire", hold),
+            "queue.extend": ({"msg_id": delivery["msg_id"]}, "queue.push", {"queue": "jobs", "payload": 1}),
+            "cache.renew": ({"key": "report", "lease": fill["lease"], "lease_ttl": 60}, "cache.incr", {"key": "n"}),
+        }[renewal]
+
+        async with in_background([*(client.ask(*command) for _ in range(count)), client.ask(renewal, body)]) as tasks:
+            assert (await tasks[-1])["ok"]
+            assert sum(task.done() for task in tasks[:-1]) <= 2
 
     run(story)
 

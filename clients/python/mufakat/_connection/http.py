@@ -73,6 +73,8 @@ GET_OPERATIONS = frozenset({
     "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
     "cache.slowlog", "lock.watch", "admin.payload_check", "queue.activity", "queue.exceptions",
 })  # fmt: skip
+#: The operations that keep a lock, a message or a fill lease from expiring.
+RENEWALS = frozenset({"lock.renew", "lock.renew_many", "queue.extend", "cache.renew"})
 
 _POLLS_ADVICE = "allow WebSockets, or raise the limit of open files"
 _json = msgspec.json
@@ -82,9 +84,11 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class Sessions:
-    """The connection pools for requests that a node answers at once, and for requests that wait."""
+    """The connection pools for renewals and health checks, for other requests that a node answers at once, and for
+    requests that wait. A full pool thus delays nothing that a lock or a message depends on."""
 
-    def __init__(self, quick: ClientSession, polling: ClientSession) -> None:
+    def __init__(self, urgent: ClientSession, quick: ClientSession, polling: ClientSession) -> None:
+        self.urgent = urgent
         self.quick = quick
         self.polling = polling
         #: The size of the pool `polling`, or 0 if it is unlimited.
@@ -248,7 +252,7 @@ class HttpLink:
         loop, failures = asyncio.get_running_loop(), 0
         while self.is_open:
             try:
-                health = await read_health(self._sessions.quick, self.address, self._headers)
+                health = await read_health(self._sessions.urgent, self.address, self._headers)
             except Unreachable:
                 failures += 1
                 for timeout in self._late if failures >= FAILED_PROBES_MAX else ():
@@ -268,7 +272,8 @@ class HttpLink:
     def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str], *, waits: bool) -> Any:
         """Returns the HTTP request for an operation, as an async context manager."""
         url = f"{self.address}/{operation.replace('.', '/')}"
-        session = self._sessions.polling if waits else self._sessions.quick
+        sessions = self._sessions
+        session = sessions.polling if waits else sessions.urgent if operation in RENEWALS else sessions.quick
         timeout = ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
         if operation in GET_OPERATIONS:
             query = {name: str(value) for name, value in body.items()}
@@ -407,7 +412,7 @@ async def open_http(
     on_health: OnHealth | None = None,
 ) -> HttpLink:
     """Returns a link to the node at `address`. Raises `Unreachable` if no Mufakat node responds there."""
-    health = await read_health(sessions.quick, address, headers)
+    health = await read_health(sessions.urgent, address, headers)
     return HttpLink(sessions, address, headers, health, parse_float, on_health)
 
 

@@ -214,7 +214,7 @@ class Nodes:
         if tasks:
             await asyncio.wait(tasks)
         await asyncio.gather(*(node.link.close() for node in self._nodes.values() if node.link is not None))
-        sessions = self._session, None if self._http is None else self._http.polling
+        sessions = self._session, *(() if self._http is None else (self._http.quick, self._http.polling))
         self._session = self._http = None
         for session in filter(None, sessions):
             await session.close()
@@ -363,7 +363,7 @@ class Nodes:
                 on_health=on_health,
             )
         except NoWebSocket:
-            self._http = self._http or Sessions(session, open_polling_session(self._trust))
+            self._http = self._http or Sessions(session, open_session(self._trust), open_polling_session(self._trust))
             return await open_http(self._http, address, self._headers, self._parse_float, on_health)
         except WSServerHandshakeError as error:
             reason = "unauthenticated" if error.status == 401 else "forbidden"

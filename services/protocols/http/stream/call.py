@@ -30,7 +30,7 @@ class _Stream(Protocol):
 
     def is_disconnected(self) -> bool: ...
     def on_disconnect(self, do: Callable[[], None]) -> None: ...
-    def quota_of(self, group: str) -> ClientQuota: ...
+    def quota_of(self, group: str, operation: str) -> ClientQuota: ...
     async def wait_writable(self) -> None: ...
 
 
@@ -83,7 +83,7 @@ class StreamCall(Call[MachineT]):
         return self._stream.is_disconnected()
 
     def is_behind_others(self) -> bool:
-        return self._stream.quota_of(self.group).has_waiting
+        return self._stream.quota_of(self.group, self._asked.operation).has_waiting
 
     async def wait_credit(self) -> int:
         assert self.credit is not None, "only streaming operations have credit"
@@ -107,7 +107,7 @@ class StreamCall(Call[MachineT]):
 
     async def _with_flow_control(self, node: Replica, propose: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
         """Runs `propose` once flow control allows this stream to propose another command."""
-        quota = self._stream.quota_of(self.group)
+        quota = self._stream.quota_of(self.group, self._asked.operation)
         if not quota.try_take_slot():
             extension = node.deadlines.admission(self.deadline_ms)
             await quota.wait_for_slot(memoryview(self._asked.body).nbytes, extension)

@@ -58,7 +58,7 @@ from .frames import (
 )
 from .intake import Intake
 from .outbox import Credit, Outbox
-from .waiting import WaitingRequests, decode_wait
+from .waiting import RENEWALS, WaitingRequests, decode_wait
 
 #: Maximum number of requests in progress on one stream. Waiting requests have their own limit.
 REQUESTS_MAX = 10_000
@@ -131,8 +131,8 @@ class Stream:
         self._find = find
         self._outbox = Outbox(request, socket, self.is_disconnected, self._on_overflow)
         self._asker = ClientActivity()
-        #: This stream's flow control quota for each Raft group.
-        self._quotas: dict[str, ClientQuota] = {}
+        #: This stream's flow control quotas. Each Raft group has one for renewals (True), and one for other commands.
+        self._quotas: dict[tuple[str, bool], ClientQuota] = {}
         self._loop = asyncio.get_running_loop()
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._waiting = WaitingRequests()
@@ -156,10 +156,11 @@ class Stream:
     def on_disconnect(self, do: Callable[[], None]) -> None:
         self._on_disconnect.append(do)
 
-    def quota_of(self, group: str) -> ClientQuota:
-        quota = self._quotas.get(group)
+    def quota_of(self, group: str, operation: str) -> ClientQuota:
+        key = group, operation in RENEWALS
+        quota = self._quotas.get(key)
         if quota is None:
-            quota = self._quotas[group] = ClientQuota(self.context.sharing, self._asker)
+            quota = self._quotas[key] = ClientQuota(self.context.sharing, self._asker)
         return quota
 
     async def wait_writable(self) -> None:
@@ -317,7 +318,7 @@ class Stream:
             except (DecodeError, RecursionError):
                 # The request's task reports the invalid body.
                 waits = False
-            if waits:
+            if waits or operation.name in RENEWALS:
                 self._waiting.add(asked.id, operation.name)
                 # Otherwise the body would keep its whole frame in memory during the wait.
                 asked.body = asked.body.copy()

@@ -1,7 +1,8 @@
 """Limits the *waiting requests* of one stream: its subscriptions, and its requests with a `wait` above 0.
 
 They can stay open for hours, so they do not count against the limit of ordinary requests. Otherwise they would block
-acknowledgements, renewals and releases. Each operation is counted separately, because `cache.renew` waits too.
+acknowledgements, renewals and releases. Each operation is counted separately. Renewals are counted here too, so
+that a burst of ordinary requests cannot cost the client its locks, messages or fill leases.
 """
 
 from msgspec import Struct, json
@@ -10,6 +11,8 @@ from mufakat_server.services.base.api.errors import refused
 
 #: Maximum number of waiting requests of one operation on one stream.
 WAITING_MAX = 20_000
+#: The operations that keep something of the client from expiring.
+RENEWALS = frozenset({"lock.renew", "lock.renew_many", "queue.extend", "cache.renew"})
 
 
 class _Wait(Struct):
