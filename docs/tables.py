@@ -60,12 +60,6 @@ _OF_TOOLS = frozenset({
     "admin.repair", "admin.record_backup", "admin.begin_restore", "admin.restore_part", "admin.finish_restore",
     "admin.undo_restore", "admin.check_payloads", "admin.payload_check",
 })  # fmt: skip
-#: Errors whose name and `detail` say enough. The page only names them.
-_PLAIN_REFUSALS = frozenset({
-    "bad_request", "unauthenticated", "no_such_route", "method_not_allowed", "too_slow", "not_an_integer",
-    "out_of_range", "membership_refused", "restore_refused", "transfer_failed", "too_large", "unsupported_media_type",
-    "idempotency_key_reused", "internal", "no_leader", "no_quorum", "stopping",
-})  # fmt: skip
 #: Families whose tables omit the responses.
 _OF_OPERATORS = ("node", "admin")
 #: A table refers to `/docs` instead of listing more response fields than this.
@@ -103,13 +97,7 @@ def refusals() -> Iterator[str]:
     yield "| error | meaning |"
     yield "|---|---|"
     for reason, refusal in REFUSALS.items():
-        if reason not in _PLAIN_REFUSALS:
-            yield f"| {refusal.status} `{reason}` | {refusal.when.partition(' Not executed')[0]} |"
-
-
-def plain_refusals() -> Iterator[str]:
-    """Yields the errors that the table omits."""
-    yield from _wrapped(f"{each.status} `{reason}`" for reason, each in REFUSALS.items() if reason in _PLAIN_REFUSALS)
+        yield f"| {refusal.status} `{reason}` | {refusal.when.partition(' Not executed')[0]} |"
 
 
 def _listed(reasons: Iterable[str]) -> str:
@@ -332,14 +320,6 @@ _SETTING_SECTIONS = {
     "snapshot_entries": "Raft log",
     "backup_age_hours_max": "Backups",
 }
-#: Settings that few users change, or that another page explains. The page gives only their defaults and ranges.
-_TUNING = frozenset({
-    "redis_port_busy", "site_internal", "cluster_id_file", "sick_delay_ms", "sick_leader_transfer",
-    "header_timeout_ms", "body_timeout_ms", "body_bytes_per_second_min", "proposals_max", "proposals_bytes_max",
-    "watchers_max", "watch_bytes_max", "waiter_gone_ms", "cache_items_max", "cache_script_ms_max",
-    "cache_patterns_max", "wal_segment_bytes", "peer_port", "cache_policy", "log_file_bytes_max",
-    "cache_lines_bytes_max",
-})  # fmt: skip
 
 
 def of_settings() -> Iterator[str]:
@@ -347,17 +327,7 @@ def of_settings() -> Iterator[str]:
     for each in SETTINGS:
         if heading := _SETTING_SECTIONS.get(each.field):
             yield from ("", f"## {heading}", "", "| variable | default, range | meaning |", "|---|---|---|")
-        if each.field not in _TUNING:
-            yield f"| `{each.variable}` | {_default_and_range(each)} | {each.doc} |"
-
-
-def of_tuning() -> Iterator[str]:
-    """Yields the table of the remaining settings. `mufakat serve --help` describes them."""
-    yield "| variable | default, range |"
-    yield "|---|---|"
-    for each in SETTINGS:
-        if each.field in _TUNING:
-            yield f"| `{each.variable}` | {_default_and_range(each)} |"
+        yield f"| `{each.variable}` | {_default_and_range(each)} | {each.doc} |"
 
 
 def _default_and_range(setting: Setting) -> str:
@@ -408,7 +378,6 @@ def redis_commands() -> Iterator[str]:
 #: Marker text -> function that generates the table. The tables of operations are handled separately.
 _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     "refusals": refusals,
-    "plain refusals": plain_refusals,
     "transitions": transitions,
     "redis commands": redis_commands,
     "operations for tools": of_tools,
@@ -418,7 +387,6 @@ _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     "fixed limits": lambda: of_fixed(rejecting=True),
     "limits of bookkeeping": lambda: of_fixed(rejecting=False),
     "settings": of_settings,
-    "further settings": of_tuning,
 }
 
 
