@@ -155,6 +155,23 @@ def test_a_renewal_overtakes_the_other_commands_of_its_client(run, renewal, coun
     run(story)
 
 
+@pytest.mark.parametrize("run", ["stream"], indirect=True)
+def test_waiting_renewals_leave_room_for_one_without_a_wait(run):
+    async def story(client, other):
+        fills = []
+        for key in map(str, range(LIMIT + 1)):
+            lease = (await client.ask("cache.get", {"key": key, "lease_ttl": 60}))["lease"]
+            fills.append({"key": key, "lease": lease, "lease_ttl": 60})
+
+        async with in_background(waits("cache.renew", **each)(client) for each in fills[1:]) as tasks:
+            await asyncio.sleep(1)
+
+            assert (await client.ask("cache.renew", fills[0]))["ok"]
+            assert not any(task.done() for task in tasks)
+
+    run(story)
+
+
 @pytest.mark.parametrize("begun_seconds", [subscription.BEGUN_SECONDS, 0], ids=["prompt", "late"])
 @pytest.mark.parametrize("kind", ["queue.consume", "lock.watch", "cache.watch"])
 def test_a_rejected_subscription_raises_an_error_that_names_the_limit(run, kind, begun_seconds, monkeypatch):

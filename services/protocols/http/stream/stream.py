@@ -319,7 +319,8 @@ class Stream:
                 # The request's task reports the invalid body.
                 waits = False
             if waits or operation.name in RENEWALS:
-                self._waiting.add(asked.id, operation.name)
+                # The library renews without a wait if the renewals with one have reached their limit.
+                self._waiting.add(asked.id, operation.name if waits else f"{operation.name} (no wait)")
                 # Otherwise the body would keep its whole frame in memory during the wait.
                 asked.body = asked.body.copy()
             elif len(self._tasks) - len(self._waiting.operations) >= REQUESTS_MAX:
