@@ -20,11 +20,13 @@ COPY docker/wheels /src/docker/wheels/
 COPY release/requirements/run.txt /src/release/requirements/
 RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirement /src/release/requirements/run.txt
 
-# A node does not need the build tools. The `venv` of Python 3.11 also installs setuptools.
+# A node needs neither the build tools nor the 17 MB of generated sources in the wheel of lupa. The `venv` of
+# Python 3.11 also installs setuptools.
 COPY . /src/
 RUN /opt/mufakat/bin/pip install --no-index --no-deps --no-build-isolation /src \
     && /opt/mufakat/bin/pip uninstall --quiet --yes \
-        editables hatchling packaging pathspec pluggy tomlkit trove-classifiers setuptools pip
+        editables hatchling packaging pathspec pluggy tomlkit trove-classifiers setuptools pip \
+    && find /opt/mufakat -type f \( -name '*.c' -o -name '*.pyx' \) -delete
 
 
 FROM ${MUFAKAT_BASE_IMAGE}
