@@ -8,9 +8,9 @@
 `test_programs` runs the programs against the current version, mostly in a simulation, and expects the same results.
 New fields are ignored. `corrected` lists the intentional differences.
 
-Never change the behaviour of a program: it represents code that users have. After a release, put programs for its new
-features in a directory that is named after its commit, and add that name to `tests.released.RELEASES`. Then record
-the results with a checkout of that release::
+Never change the behaviour of a program: it represents code that users have. Programs for the features since the
+newest release go in `unreleased/`. After a release, name that directory after its commit, and add the name to
+`tests.released.RELEASES`. Then record the results with a checkout of that release::
 
     python -m tests.released.programs.record a6f0564 CHECKOUT
 """

@@ -18,8 +18,8 @@ from mufakat.testing import simulated_cluster
 from mufakat_cli.commands import AllCommands, installed_server
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.protocols.http.openapi.document import document
+from tests import released
 from tests.cluster.tools import free_port_offset
-from tests.released import RELEASES, since
 from tests.released.programs import lists
 from tests.released.programs.corrected import CORRECTED, UNUSED
 from tests.released.programs.forked import Forked
@@ -37,6 +37,8 @@ from tests.released.programs.told import Line, differences, read
 from tests.released.programs.using import unused
 from tests.tiers import needs_theine
 
+#: Users install from git, so the features since the newest release must keep working too, if they have programs.
+RELEASES = (*released.RELEASES, *(path.parent.name for path in FOLDER.glob("unreleased/__init__.py")))
 PROGRAMS = [program for release in RELEASES for program in programs_of(release)]
 ALONE = [program for program in PROGRAMS if needs_only_a_loop(program)]
 #: This program sets the policy `w-tinylfu`.
@@ -126,7 +128,7 @@ def test_public_interface_of_each_release_still_exists(release: str) -> None:
 
 def test_programs_cover_the_whole_public_interface() -> None:
     """The newest release defines the interface. Its programs only use new features, so older programs count too."""
-    releases = since("a6f0564")
+    releases = RELEASES[RELEASES.index("a6f0564") :]
     offered = dict(read(FOLDER / releases[-1] / "lists.json"))
     lines = [line for each in releases for program in programs_of(each) for line in read(recording_of(program))]
     later = [name for each in releases[1:] for name in import_module(f"tests.released.programs.{each}").UNUSED]
@@ -136,7 +138,7 @@ def test_programs_cover_the_whole_public_interface() -> None:
 
 def test_the_redis_programs_send_every_command_of_the_newest_release() -> None:
     """The first record has the command names that `COMMAND` returned."""
-    recordings = [read(FOLDER / each / "redis_protocol.json") for each in since("34a1b20")]
+    recordings = [read(FOLDER / each / "redis_protocol.json") for each in RELEASES[RELEASES.index("34a1b20") :]]
     _, listed = recordings[-1][0]
     sent = [line for recording in recordings for line in recording[1:]]
 

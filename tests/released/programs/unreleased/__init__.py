@@ -1,0 +1,10 @@
+"""Programs for 0.4.0. They use the features that were added after `f60284f9`."""
+
+#: The programs that need a real cluster share one cluster and run in this order.
+PROGRAMS = (
+    "locks", "limits", "sets", "listing", "nodes", "library", "plain", "commands", "redis_protocol", "settings",
+    "adapters",
+)
+
+#: New names that no program can use, with the reason. For earlier releases, see `corrected.UNUSED`.
+UNUSED: dict[str, str] = {}
