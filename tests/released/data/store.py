@@ -41,6 +41,10 @@ STATE = "state.json"
 PORT = int(os.environ.get("PORT", "14501"))
 REDIS_PORT = PORT + 10
 HOUR = 3600
+#: A rate of about one delivery a day.
+SLOW = 0.000_01
+#: The stored list of queues.
+TURNS = ("turn:a", "turn:b")
 
 Answer = dict[str, Any]
 
@@ -136,6 +140,8 @@ class Filling:
         return "msg_id" in self.post("/queue/push", {"queue": queue, "payload": payload, **more})
 
     def queues(self) -> None:
+        # A node writes the file PAYLOAD_OWNER only if its first snapshot has a large payload.
+        assert self.push("early", "x" * 700)
         self.post("/queue/config", {"queue": "full", "max_messages": 8, "max_deliveries": 1, "visibility": 12 * HOUR})
         for number in range(6):
             self.push("full", number)
@@ -224,6 +230,38 @@ class Filling:
             self.post(f"/queue/{operation}", {"msg_id": self.post("/queue/deq", {"queue": "on disk"})["msg_id"]})
         self.post("/queue/deq", {"queue": "on disk"})
 
+    def version_18(self) -> None:
+        """Uses the features that the log versions 17 and 18 added. No rate refills and no hold ends in a test."""
+        hold = {"key": "renewed", "client_id": "a"}
+        hold["token"] = self.post("/lock/acquire", {**hold, "ttl": HOUR})["token"]
+        assert self.post("/lock/renew_many", {"locks": [hold], "ttl": 24 * HOUR})["ok"]
+        self._configure("limited", group_concurrency=2)
+        self._configure("limited", group="more", concurrency=3)
+        self._configure("limited", group="slow", concurrency=0, per_second=SLOW, burst=1)
+        self._configure("limited", group="paused", paused=True)
+        self._configure("limited", group="held", concurrency=0)
+        self._hold("limited", "group")
+        for group in ("plain", "more", "slow", "paused", "held"):
+            assert all(self.push("limited", f"{group} {number}", group=group) for number in range(4))
+        self._configure("narrow", concurrency=1)
+        self._configure("slow", per_second=SLOW, burst=2, group_per_second=SLOW, group_burst=5)
+        self._hold("held", "queue")
+        for queue in ("narrow", "slow", "held", *TURNS):
+            assert all(self.push(queue, number) for number in range(3))
+        for queue, count in (("limited", 6), ("narrow", 1), ("slow", 2)):
+            taken = self.post("/queue/deq", {"queue": queue, "max": 20, "visibility": 12 * HOUR})
+            assert len(taken["messages"]) == count, taken
+        # The list is stored, and its second queue has the next turn.
+        assert self.post("/queue/deq", {"queues": TURNS, "visibility": 12 * HOUR}, keyed=True)["queue"] == TURNS[0]
+
+    def _configure(self, queue: str, **settings: Any) -> None:
+        assert self.post("/queue/config", {"queue": queue, **settings})["ok"]
+
+    def _hold(self, queue: str, scope: str) -> None:
+        assert self.push(queue, "asked for the hold", group="held")
+        message_id = self.post("/queue/deq", {"queue": queue})["msg_id"]
+        assert self.post("/queue/reject", {"msg_id": message_id, "hold": scope, "delay": 12 * HOUR})["ok"]
+
 
 def picture(get: Any) -> Answer:
     """Returns all state that the API exposes. `get(path, **query)` sends a request to a node."""
@@ -262,12 +300,15 @@ def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> No
             filling.version_8(subscriber)
             # `version_9` must come last, because it fills the archive of idempotency keys.
             filling.version_14()
+            filling.version_18()
             filling.version_9()
             for group in GROUPS:
                 (folder / f"{group}.backup").write_bytes(ask("n1", "/admin/backup", group=group)[1])
             held = picture(looked)
             held["redis"] = list(zip(READS, asyncio.run(ask_redis(READS)), strict=True))
+            held["exceptions"] = {"limited": looked("/queue/exceptions", queue="limited")}
             assert looked("/cache/lines", limit=1)["sharers"]
+        assert (folder / "n1" / "queue" / "PAYLOAD_OWNER").exists() == (snapshot_entries == VARIANTS["snapshot"])
         state = {"release": release, "wall_us": time.time_ns() // 1000, "keyed": filling.keyed, **held}
         (folder / STATE).write_text(json.dumps(state, indent=1), encoding="utf-8")
         data = io.BytesIO()

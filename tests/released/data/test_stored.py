@@ -12,12 +12,13 @@ import pytest
 
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.base.replicated.versions import KNOWN
+from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from mufakat_server.services.simulation.world import World, open_world
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import load_backup, write_group
 from tests.released import NEWEST, since
 from tests.released.data.opening import ROOT, asked, opened, redis_replies, unpacked, versions
-from tests.released.data.store import GROUPS, NODES, VARIANTS, picture
+from tests.released.data.store import GROUPS, HOUR, NODES, TURNS, VARIANTS, picture
 from tests.tiers import long_unless
 
 STORED = sorted(ROOT.glob("*.tar.xz"))
@@ -68,11 +69,14 @@ def check_redis(world: World, recorded: list[tuple[str, Any]]) -> None:
 
 
 def check_whole(folder: Path, state: dict[str, Any]) -> None:
-    """Archives from before `b5d9ecf4` have no wall clock time and no Redis replies."""
+    """Archives from before `b5d9ecf4` have no wall clock time and no Redis replies. Only those after `f60284f9` have
+    exceptions."""
     world = opened(folder, state.get("wall_us"))
     with open_world(world):
         world.until(lambda: versions(world) == {KNOWN}, 10, "all groups go by the rules of today")
         check_redis(world, state.get("redis", []))
+        for queue, exceptions in state.get("exceptions", {}).items():
+            assert list(differences(exceptions, asked(world, "/queue/exceptions", queue=queue))) == []
         now = picture(lambda path, **query: asked(world, path, **query))
         then = {name: state[name] for name in now}
         again = [(answer, asked(world, path, body, key)) for path, body, key, answer in state["keyed"]]
@@ -129,4 +133,37 @@ def test_stored_sharer_reads_new_values_and_then_leaves(name: str, tmp_path: Pat
         assert asked(world, "/cache/read", key="k2", node="n1")["value"]["value"] == "new"
         replicas = [node.context.nodes["cache"] for node in world.nodes.values() if node.context]
         world.until(lambda: not any(each.machine.inner.store.sharers.nodes for each in replicas), 10, "nobody shares")
+        assert world.failures == []
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+@pytest.mark.parametrize("release", since("f60284f9")[1:])
+def test_stored_limits_exceptions_holds_and_turns_still_apply(release: str, variant: str, tmp_path: Path) -> None:
+    """The releases after `f60284f9` have this state; see `Filling.version_18`."""
+    state = unpacked(ROOT / f"{release}-{variant}.tar.xz", tmp_path)
+    machine = load_disk(read_directory(tmp_path / "n1" / "queue"), "queue").machine
+    assert QueueSet.of_list(TURNS).key in machine.inner.store.lists
+
+    with open_world(opened(tmp_path, state["wall_us"])) as world:
+
+        def taken(queue: str) -> list[Any]:
+            messages = asked(world, "/queue/deq", {"queue": queue, "max": 20, "visibility": HOUR})["messages"]
+            return sorted(each["payload"] for each in messages)
+
+        limited = ("limited", "narrow", "slow", "held")
+        assert [taken(queue) for queue in limited] == [[], [], [], []]
+
+        # The acknowledgements free places, but end no pause or hold and refill no rate.
+        for queue in limited:
+            for message in state["messages"][f"{queue} in_flight"]:
+                assert asked(world, "/queue/ack", {"msg_id": message["msg_id"]})["ok"]
+        assert [taken(queue) for queue in limited] == [["more 3", "plain 2", "plain 3"], [1], [], []]
+
+        assert asked(world, "/queue/config", {"queue": "limited", "group": "paused", "reset": True})["ok"]
+        assert taken("limited") == ["paused 0", "paused 1"]
+        assert asked(world, "/queue/config", {"queue": "limited", "group": "held", "paused": False})["ok"]
+        assert taken("limited") == ["held 0", "held 1", "held 2", "held 3"]
+        assert asked(world, "/queue/config", {"queue": "held", "paused": False})["ok"]
+        assert taken("held") == [0, 1, 2]
+        assert [asked(world, "/queue/deq", {"queues": TURNS})["queue"] for _ in TURNS] == [TURNS[1], TURNS[0]]
         assert world.failures == []

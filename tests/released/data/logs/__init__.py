@@ -6,6 +6,7 @@
     GROUP_version_9.py         the parts of the workloads that log version 9 added
     versions_10_to_14.py       scripts for the rules of these log versions
     versions_15_and_16.py      the same for these versions
+    versions_17_and_18.py      the same for these versions
     key_archive.py             a script for the idempotency keys of all groups
     record.py                  applies the workloads with the code of a release
     test_logs.py               applies the recorded logs with the current code

@@ -84,6 +84,9 @@ class LockWorkload(Workload):
         return request("release", **hold, done=self.chance(2 if hold["key"] == "k0" else 12))
 
     def _renew(self) -> Request:
+        if self.machine.version >= 17 and self.chance(2):
+            holds = [(key, owner, token or 1) for key, owner, token in self._grants[-self.one_of(1, 2, 4) :]]
+            return request("renew_many", holds=holds, ttl_ms=self.one_of(100, 5_000))
         return request("renew", **self._hold(), ttl_ms=self.one_of(100, 5_000))
 
     def _force_release(self) -> Request:

@@ -1,8 +1,11 @@
 """Queue workload: a few queues with message groups, `dedup_id`s, delays, dead letters, schedules and moves."""
 
 from collections.abc import Iterator
+from hashlib import sha256
 from random import Random
 from typing import Any, ClassVar
+
+from msgspec import msgpack
 
 from tests.released.data.logs.queue_version_9 import QueueVersion9Script
 from tests.released.data.logs.workload import WALL_MS, Answer, Request, Step, Workload, request
@@ -26,6 +29,13 @@ SETTINGS: dict[str, tuple[Any, ...]] = {
     "labels": ([("a", "1"), ("b", "2")], [("a", None)]),
     "begins": (True, False),
 }
+#: The delivery limits of a queue, of all its message groups, or of one group.
+DELIVERY_LIMITS: dict[str, tuple[Any, ...]] = {"concurrency": (0, 2, 5), "per_second": (0.0, 2.5), "burst": (0, 3)}
+
+
+def listed(*names: str, is_strict: bool = False) -> dict[str, Any]:
+    """Returns the fields of `deq_set` for a list of queues. Only a strict list may be unsorted."""
+    return {"key": sha256(msgpack.encode((names, is_strict))).digest(), "names": names, "is_strict": is_strict}
 
 
 class QueueWorkload(Workload):
@@ -48,6 +58,8 @@ class QueueWorkload(Workload):
 
     def next(self) -> Request:
         self._wall_ms += 100
+        if self.machine.version >= 18 and self.chance(7):
+            return self.one_of(self._receive_from_set, self._receive_from_set, self._limit, self._hold)()
         makers = (self._send, self._receive, self._settle, self._administer, self._schedule, self._move, self._delay)
         return self.random.choices(makers, (11, 10, 12, 5, 2, 2, 2))[0]()
 
@@ -120,6 +132,32 @@ class QueueWorkload(Workload):
             wall_ms=self.one_of(0, 0, self._wall_ms),
             **self.one_of({}, {"consumer": "c1", "node": "n1"}, {"consumer": "c2", "node": "n2"}),
         )
+
+    def _receive_from_set(self) -> Request:
+        members = self.one_of({"key": "q"}, {"key": "q1"}, listed("q0", "q2"), listed("q1", "q0", is_strict=True))
+        return request(
+            "deq_set",
+            **members | self.one_of({}, {"names": ()}),
+            max=self.one_of(1, 2, 4),
+            visibility_ms=self.one_of(0, 900, 4_000),
+            waits=self.chance(3),
+            several=self.chance(3),
+            **self.one_of({}, {"consumer": "c1", "node": "n1"}),
+        )
+
+    def _limit(self) -> Request:
+        queue, group = self.one_of("q0", "q1"), self.one_of("g0", "g1")
+        limits = {name: self.one_of(*values) for name, values in DELIVERY_LIMITS.items() if self.chance(2)}
+        return self.one_of(
+            request("config", queue=queue, **limits),
+            request("config", queue=queue, **{f"group_{name}": value for name, value in limits.items()}),
+            request("config_group", queue=queue, group=group, paused=self.one_of(None, False, True), **limits),
+            request("config_group", queue=queue, group=group, reset=True),
+        )
+
+    def _hold(self) -> Request:
+        hold = {"hold": self.one_of("group", "group", "queue"), "delay_ms": self.one_of(300, 2_000)}
+        return request(self.one_of("nack", "reject"), **self._delivery(), **hold)
 
     def _settle(self) -> Request:
         delivery, reason = self._delivery(), self.one_of("", "failed")

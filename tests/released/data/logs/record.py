@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.released.data.logs import versions_10_to_14, versions_15_and_16
+from tests.released.data.logs import versions_10_to_14, versions_15_and_16, versions_17_and_18
 from tests.released.data.logs.cache import CacheWorkload
 from tests.released.data.logs.key_archive import archived_keys
 from tests.released.data.logs.lock import LockWorkload
@@ -111,6 +111,9 @@ class Recorder:
 
     def add_script_of_version_16(self) -> None:
         self._add_steps(versions_15_and_16.script(self._group, self._workload))
+
+    def add_script_of_version_18(self) -> None:
+        self._add_steps(versions_17_and_18.script(self._group, self._workload))
 
     def _add_steps(self, steps: Iterable[Step]) -> None:
         """Appends a script that chooses its own snapshots and idempotency keys. Every entry gets a digest."""
@@ -216,6 +219,11 @@ def record(group: str, seed: int = 0) -> Recording:
         sixteenth.raise_version(16)
         sixteenth.add_script_of_version_16()
         logs.append(sixteenth.log)
+    if known >= 18:
+        eighteenth = Recorder(group, "version 18", seed=seed)
+        eighteenth.raise_version(17)
+        eighteenth.add_script_of_version_18()
+        logs.append(eighteenth.log)
     return Recording(known, {op: list(kind.__struct_fields__) for op, kind in rising.commands.items()}, logs)
 
 
