@@ -58,9 +58,9 @@ class LimitChecker:
 
     def look(self) -> None:
         for node in self._run.world.nodes.values():
-            if node.context is None or node.context.services.queue is None:
+            # A starting node has its local state before the context has the replica.
+            if node.context is None or (replica := node.context.nodes.get("queue")) is None:
                 continue
-            replica = node.context.nodes["queue"]
             index = replica.applier.applied_index
             if replica.machine.has_state and index >= self._judged[0] and self._looked.get(node.name) != index:
                 self._looked[node.name] = index
