@@ -1,19 +1,158 @@
-"""Tests the exit code of a campaign."""
+"""Runs both simulations, and checks that they are deterministic, cover all faults and find planted bugs."""
+
+import os
+import re
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
-from tests.simulation.harness.campaign import Outcome, report_campaign
+from tests.simulation.__main__ import parse_arguments
+from tests.simulation.core.plan import Plan as CorePlan
+from tests.simulation.harness import selftest
+from tests.simulation.harness.busy_host import Load
+from tests.simulation.harness.plan import Plan
+from tests.simulation.harness.selftest import FIRST_SEED, failure_of, hunt, run_selftest, stored_seeds
+from tests.simulation.harness.shrink import kind_of, shrink
+from tests.simulation.planted import CORE, load_bugs, planted
+
+long, nightly = pytest.mark.long, pytest.mark.nightly
+
+#: Runs the simulator with real clocks that run 300 times as fast, as if the host were very slow.
+ON_A_SLOW_HOST = """
+import runpy, time
+for name in ("monotonic", "perf_counter", "thread_time"):
+    setattr(time, name, lambda real=getattr(time, name): real() * 300)
+runpy.run_module("tests.simulation", run_name="__main__")
+"""
 
 
-def run_seed(seed):
-    """Seeds 1 and 2 show a harm, and seed 3 has another failure."""
-    return Outcome(seed, failure="failed" * (seed > 0), is_harm=seed in (1, 2))
+def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("-m", "tests.simulation")) -> str:
+    ended = subprocess.run(
+        [sys.executable, *program, *arguments.split()],
+        cwd=Path(__file__).parents[3],
+        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout
 
 
-@pytest.mark.parametrize(("seeds", "harms_max", "code"), [(1, 0, 0), (2, 0, 1), (3, 1, 1), (3, 2, 0), (4, 9, 1)])
-def test_only_the_allowed_number_of_harms_passes(seeds, harms_max, code):
-    reported = []
-    options = {"common": (), "workers": 1, "coverage": False, "on_failure": reported.append}
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "--core --seeds 5",
+        "--seeds 1",
+        "--transactions --seeds 1",
+        "--mixed --seeds 1",
+        pytest.param("--core --seed 6 --seeds 15", marks=long),
+        pytest.param("--payloads --seeds 1", marks=long),
+        pytest.param("--space --seeds 2", marks=long),
+        pytest.param("--health --seeds 2", marks=long),
+    ],
+)
+def test_seeds_pass_all_checks(arguments):
+    """`make test-nightly` runs further seeds without pytest, whose time limit they could exceed."""
+    assert " 0 failed" in simulate(arguments)
 
-    assert report_campaign(run_seed, range(seeds), harms_max=harms_max, **options) == code
-    assert len(reported) == seeds - 1
+
+@long
+@pytest.mark.parametrize("kind", ["pauses of the leader", "slow nodes"])
+@pytest.mark.parametrize("group", [CORE, pytest.param("lock", marks=nightly)])
+def test_a_growing_load_causes_an_election_only_if_timeouts_do_not_adapt(group, kind):
+    """The seeds are selected by their plans. Delays are random, so fixed timeouts survive some of these seeds."""
+    plans = map(CorePlan if group == CORE else Plan, range(1, 5_000))
+    load = Load(kind, grows=True, is_alone=True)
+    seeds = (plan.seed for plan in plans if plan.node_count == 3 and plan.load == load)
+    bug = replace(load_bugs()["timeouts_do_not_adapt"], group=group)
+
+    seed, failure = next((seed, found) for seed in seeds if (found := failure_of(bug, seed, is_planted=True)))
+
+    assert failure_of(bug, seed, is_planted=False) == ""
+    assert failure.startswith("NoElectionOnBusyHost")
+
+
+@nightly
+def test_whole_node_seed_is_deterministic():
+    """Seed 30 has Lua scripts and idle HTTP connections, which both depended on real clocks."""
+    runs = [simulate(f"--seeds 1 --seed {seed}") for seed in (30, 6)]
+    runs.append(simulate("--seeds 1 --seed 30", program=("-c", ON_A_SLOW_HOST)))
+
+    first, other, again = (re.findall(r"digest \w+", each) for each in runs)
+    assert first == again != other
+
+
+@long
+def test_core_seed_does_not_depend_on_the_python_hash_seed():
+    first, again = (simulate("--core --trace --seed 7", hash_seed) for hash_seed in ("1", "4242"))
+    assert len(first) > 10_000
+    assert first == again
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "--bug no_noop", "--trace", "--core --shrink", "--seeds 0", "--transactions --core", "--mixed --core",
+        "--payloads --mixed", "--group cache --core", "--space --shrink",
+    ],
+)  # fmt: skip
+def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
+    """Otherwise the run would report success for something that it did not check."""
+    with pytest.raises(SystemExit, match="2"):
+        parse_arguments(arguments.split())
+    assert arguments.split()[0] in capsys.readouterr().err.splitlines()[-1]
+
+
+def test_every_planted_bug_matches_the_source_and_has_a_seed():
+    """`python -m tests.simulation --selftest --bug NAME` stores the seed of a new bug."""
+    assert stored_seeds().keys() == load_bugs().keys()
+    for bug in load_bugs().values():
+        with planted(bug):
+            pass
+
+
+@long
+@pytest.mark.parametrize(
+    "name",
+    [
+        "entries_acknowledged_before_fsync",
+        "vote_for_any_log",
+        "compacted_follower_is_sent_nothing",
+        "new_leader_starts_time_anew",
+        "two_changes_at_once",
+        "lease_comes_before_the_noop",
+        "told_before_it_is_synced",
+    ],
+)
+def test_a_planted_bug_is_caught(name):
+    """A search for these bugs needs few seeds. `make test-nightly` plants all bugs."""
+    assert hunt(load_bugs()[name], [stored_seeds()[name], *range(FIRST_SEED, FIRST_SEED + 120)]).failure
+
+
+@long
+def test_the_selftest_searches_only_if_the_stored_seed_misses_its_bug(tmp_path, monkeypatch, capsys):
+    bug = load_bugs()["vote_for_any_log"]
+    monkeypatch.setattr(selftest, "STORED_SEEDS", tmp_path / "seeds.json")
+    monkeypatch.setattr(selftest, "failure_of", lambda _, seed, is_planted: "caught" * (is_planted and seed == 5))
+    selftest.STORED_SEEDS.write_text('{"vote_for_any_log": 9, "other": 1}')
+
+    codes = [run_selftest([bug], range(1, end), 1, uses_stored=True) for end in (4, 8, 8)]
+
+    assert codes == [1, 0, 0]
+    assert re.findall(r"log \| (\d*) \| (\d+)", capsys.readouterr().out) == [("", "4"), ("5", "6"), ("5", "1")]
+    assert stored_seeds() == {bug.name: 5, "other": 1}
+
+
+@nightly
+def test_a_failing_seed_shrinks():
+    bug = load_bugs()["link_ends_at_an_odd_error"]
+    seed, _, failure = hunt(bug, range(1, 40))
+    with planted(bug):
+        least = shrink(seed, tell=lambda text: None)
+
+    assert kind_of(least) == failure
+    assert "--without-" in least.options
