@@ -55,6 +55,8 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
         parser.error(f"{chosen[0]} cannot be combined with {chosen[1]}")
     if arguments.group and chosen and not arguments.selftest:
         parser.error(f"--group cannot be combined with {chosen[0]}")
+    if arguments.harms_max and not arguments.health:
+        parser.error("--harms-max needs --health")
     if arguments.trace and not arguments.core:
         parser.error("--trace needs --core")
     is_partial = arguments.shrink or arguments.without_faults or arguments.without_clients
