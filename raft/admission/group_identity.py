@@ -22,7 +22,8 @@ from random import Random
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-from ..core.admission_state import FOUNDED_SUFFIX, RESTORED_PREFIX, is_original
+from ..core.admission_state import FOUNDED_SUFFIX, RESTORED_PREFIX, may_name_one_group
+from ..core.admission_state import is_restored as is_restored
 
 #: The first letter of an identity that the group's leader has assigned.
 _GIVEN = "g"
@@ -61,10 +62,6 @@ def is_group_id(text: str) -> bool:
     return bool(_FORM.fullmatch(text))
 
 
-def is_restored(group_id: str) -> bool:
-    return group_id.startswith(RESTORED_PREFIX)
-
-
 def made_us(group_id: str) -> int:
     """Returns the creation time of the identity, in microseconds since 1970."""
     return int(group_id[_TIME], 16)
@@ -72,9 +69,8 @@ def made_us(group_id: str) -> int:
 
 def may_be_the_same(one: str, other: str) -> bool:
     """Returns False if these identities prove that the data belongs to two groups. True is no proof of one group."""
-    if one == other or any(group_id.startswith((ANY_GROUP_ID, DRAFT_PREFIX)) for group_id in (one, other)):
-        return True
-    return UNKNOWN_GROUP_ID in (one, other) and not is_original(one) and not is_original(other)
+    is_undecided = any(group_id.startswith((ANY_GROUP_ID, DRAFT_PREFIX)) for group_id in (one, other))
+    return is_undecided or may_name_one_group(one, other)
 
 
 def described_group_id(group_id: str) -> str:

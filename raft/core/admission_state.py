@@ -19,9 +19,15 @@ def is_founded(group_id: str) -> bool:
     return group_id[:1] == "g" and group_id.endswith(FOUNDED_SUFFIX)
 
 
-def is_original(group_id: str) -> bool:
-    """Returns True if the group has had this identity from its start. Only a group of an older release has not."""
-    return group_id.startswith(RESTORED_PREFIX) or is_founded(group_id)
+def is_restored(group_id: str) -> bool:
+    return group_id.startswith(RESTORED_PREFIX)
+
+
+def may_name_one_group(one: str, other: str) -> bool:
+    """Returns True if these identities are equal, or if a group of an older release may have got one of them late."""
+    if one and other:
+        return one == other
+    return not is_restored(one or other) and not is_founded(one or other)
 
 
 def needs_binding(configuration: Configuration, member: NodeId) -> bool:

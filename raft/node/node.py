@@ -179,7 +179,7 @@ class RaftNode(Driver[StateMachineT]):
         group, transport, wake = self.group, self._transport, self.wake
         disk, files, tasks = self.disk, storage.payloads, self._disk_tasks
         keeper = PayloadKeeper(config, core, condition, machine, applier, disk, files, tasks)
-        reader = PayloadReader(group, condition, machine, disk, transport, self.reach, tasks, files)
+        reader = PayloadReader(group, core, condition, machine, disk, transport, self.reach, tasks, files)
         new_copy = partial(PayloadCopy, core, condition, applier, self.pulse, disk, files, reader, tasks, wake)
 
         def is_busy() -> bool:

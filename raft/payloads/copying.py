@@ -115,7 +115,7 @@ class PayloadCopy:
 
     async def _attempt(self, leader: NodeId) -> None:
         """Copies the payloads that earlier attempts have not copied."""
-        sources = self._reader.sources(leader)
+        sources = self._reader.sources(self.meta, leader)
         damaged: list[Listed] = []
         done = missing = 0
         try:

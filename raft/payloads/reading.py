@@ -12,7 +12,8 @@ from typing import NamedTuple
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.yielding import in_slices
 
-from ..core.types import NO_NODE, NodeId
+from ..core.raft import RaftCore
+from ..core.types import NO_NODE, NodeId, SnapshotMeta
 from ..errors import Overloaded, Stopping
 from ..messaging.peer_messages import FETCH_BYTES_MAX, Transport
 from ..messaging.reach import Reach
@@ -46,10 +47,14 @@ class Sources:
     """The peers that one read, or one attempt to copy or restore payloads, asks in order.
 
     A peer is dropped when a request to it fails. Otherwise a frozen peer would cost one timeout for each file.
+    Only peers of the group that took `snapshot` count, because another group uses the same keys for other payloads.
     """
 
-    def __init__(self, transport: Transport, peers: Iterable[NodeId], timeout_s: float | None = None) -> None:
+    def __init__(
+        self, transport: Transport, snapshot: SnapshotMeta, peers: Iterable[NodeId], timeout_s: float | None = None
+    ) -> None:
         self._transport = transport
+        self._group_id = snapshot.configuration.group_id
         self._peers = list(peers)
         self._timeout_s = timeout_s
 
@@ -66,7 +71,7 @@ class Sources:
 
     async def _ask(self, peer: NodeId, group: list[Listed], fetched: Fetched) -> None:
         async with asyncio.timeout(self._timeout_s):
-            answers = await self._transport.fetch_payloads(peer, group)
+            answers = await self._transport.fetch_payloads(peer, self._group_id, group)
         for (key, ref), data in zip(group, answers, strict=False):
             if data is None:
                 fetched.unreadable.add((peer, key))
@@ -78,6 +83,7 @@ class PayloadReader:
     def __init__(
         self,
         group: str,
+        core: RaftCore,
         condition: Condition,
         machine: StateMachine,
         disk: DiskQueue,
@@ -87,6 +93,7 @@ class PayloadReader:
         files: Payloads,
     ) -> None:
         self._group = group
+        self._core = core
         self._condition = condition
         self._machine = machine
         self._disk = disk
@@ -135,7 +142,8 @@ class PayloadReader:
             Stopping: the node's disk is closed.
         """
         found = self._in_memory(listed)
-        stored = [each for each in listed if each[0] not in found]
+        # Before the first snapshot, the files may be left from another group.
+        stored = [each for each in listed if each[0] not in found] if self._core.log.snapshot.index else []
         try:
             found |= await self._end_read(self._begin_read(stored, is_strict=True), stored)
         except OutOfResources as error:
@@ -162,13 +170,13 @@ class PayloadReader:
         await self._disk.run_aside(partial(self.files.check, unread))
 
     async def _fetch_for_client(self, listed: Sequence[Listed]) -> dict[int, bytes]:
-        sources = Sources(self._transport, self._reach.connected_peers(), CLIENT_FETCH_SECONDS)
-        return (await sources.fetch(listed)).found
+        snapshot, peers = self._core.log.snapshot, self._reach.connected_peers()
+        return (await Sources(self._transport, snapshot, peers, CLIENT_FETCH_SECONDS).fetch(listed)).found
 
-    def sources(self, leader: NodeId = NO_NODE) -> Sources:
-        """Returns the connected members, after `leader` if there is one."""
+    def sources(self, snapshot: SnapshotMeta, leader: NodeId = NO_NODE) -> Sources:
+        """Returns the sources for the payloads of a snapshot: `leader` if there is one, and the connected members."""
         others = [peer for peer in self._reach.connected_peers() if peer != leader]
-        return Sources(self._transport, others if leader == NO_NODE else [leader, *others])
+        return Sources(self._transport, snapshot, others if leader == NO_NODE else [leader, *others])
 
     async def obtain(self, listed: Sequence[Listed], sources: Sources) -> Fetched:
         """Fetches payloads and durably writes them to one file. Raises like `Payloads.add`."""
@@ -212,7 +220,7 @@ class PayloadReader:
         """Replaces the damaged payloads with the copies of peers, and updates `damaged`. Raises DiskClosed."""
         async with self._lock:
             before, restored = self._damaged, self.restored
-            needed, sources = await self._needed(), self.sources()
+            needed, sources = await self._needed(), self.sources(self._core.log.snapshot)
             if len(needed) > before:
                 logger.error("payloads are damaged", group=self._group, count=len(needed), first_key=needed[0][0])
             with suppress(DiskFull):

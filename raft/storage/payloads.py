@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
+from ..core.admission_state import may_name_one_group
 from ..core.types import Index
 from ..payload_refs import LENGTH_SHIFT, Listed, Manifest, Payload, listed_in, listed_in_all, page_of
 from .atomic_file import write_atomically
@@ -53,7 +54,8 @@ class Payloads:
         #: The files in which a compaction has met an unreadable payload since the last `settle`.
         self._stuck: set[PayloadFile] = set()
         #: The group of the last `claim`, and whether the next new file must first record it.
-        self._owner, self._is_owner_due = b"", False
+        self._owner: str | None = None
+        self._is_owner_due = False
         #: The highest number that a file has had since the directory was opened.
         self.last_number = 0
         #: The manifest of the snapshot at `index`.
@@ -83,18 +85,20 @@ class Payloads:
     def claim(self, group_id: str) -> None:
         """Deletes all files, unless this group is known to have written them. Another group uses the same keys for
         other payloads. No snapshot may be in effect."""
-        owner = group_id.encode() + b"\n"
-        if owner == self._owner:
-            return
-        if self._by_number and not self._is_recorded(owner):
+        # A group of an older release may get its identity between two claims, while a snapshot needs the files.
+        if self._owner is not None and may_name_one_group(self._owner, group_id):
+            group_id = group_id or self._owner
+        elif self._by_number and not (group_id and self._is_recorded(group_id)):
             self._delete([*self._by_number.values()])
             self._files.sync_directory(self._directory)
-        self._owner, self._is_owner_due = owner, True
+        if group_id != self._owner:
+            self._owner, self._is_owner_due = group_id, True
 
-    def _is_recorded(self, owner: bytes) -> bool:
+    def _is_recorded(self, group_id: str) -> bool:
+        line = f"{group_id}\n".encode()
         try:
             with closing(self._files.open_readonly(self._directory / OWNER_NAME)) as file:
-                return file.read(0, len(owner)) == owner
+                return file.read(0, len(line)) == line
         except FileNotFoundError:
             return False
 
@@ -259,7 +263,8 @@ class Payloads:
         if not payloads:
             return
         if self._is_owner_due:
-            write_atomically(self._files, self._directory / OWNER_NAME, lambda file: file.write(0, self._owner))
+            line = f"{self._owner}\n".encode()
+            write_atomically(self._files, self._directory / OWNER_NAME, lambda file: file.write(0, line))
             self._is_owner_due = False
         self.last_number += 1
         file = write_payload_file(self._files, self._directory, self.last_number, payloads)

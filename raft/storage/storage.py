@@ -10,7 +10,6 @@ from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-from ..core.admission_state import is_original
 from ..core.ready import Persist
 from ..core.types import SnapshotMeta
 from ..payload_refs import Manifest
@@ -151,9 +150,7 @@ class Storage:
     def claim_payloads(self, meta: SnapshotMeta) -> None:
         """Deletes payload files that may be left from another group. Call it before a snapshot relies on a file."""
         if self._wal.snapshot is None:
-            group_id = meta.configuration.group_id
-            # A group of an older release may get its identity between two claims, which must not delete its files.
-            self.payloads.claim(group_id if is_original(group_id) else "older")
+            self.payloads.claim(meta.configuration.group_id)
 
     def save_snapshot(self, meta: SnapshotMeta, chunks: Iterable[bytes], manifest: Manifest = ()) -> None:
         self._snapshots.save(meta, chunks, manifest, self._wal.snapshot)

@@ -21,6 +21,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 import aiohttp
@@ -31,7 +32,7 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import WireError
 
 from ..admission.cluster_id import ClusterId
-from ..admission.group_identity import is_group_id
+from ..admission.group_identity import is_group_id, may_be_the_same
 from ..core.messages import AppendEntries, AppendEntriesReply, ReadIndex, RequestVote
 from ..core.types import NodeId
 from ..group.membership import CHANGE_SECONDS_MAX
@@ -64,7 +65,7 @@ from .codec import (
     take_frame,
 )
 from .endpoint import Endpoint, PeerTls
-from .identity import CLUSTER_HEADER, changing_headers, identity_frame
+from .identity import CLUSTER_HEADER, PeerClaims, changing_headers, identity_frame
 from .partition import Partition
 from .send_queue import LANE_MAX, SendQueue
 from .stream import BINARY, TEXT, Stream
@@ -92,6 +93,7 @@ TIMED_MAX = 1024
 _NEED_REPLIES = (Forward, ReadIndex)
 
 Reply = TypeVar("Reply")
+_HeaderCheck = Callable[[Mapping[str, str]], bool]
 
 logger = get_logger("raft.transport")
 #: Rate-limited log for events that a peer can trigger at any rate.
@@ -321,7 +323,7 @@ class PeerLink:
                 body = await response.read()
                 if self._is_of_other_cluster(response.headers):
                     return
-                if response.status != 200 or not self._trusts(group, response):
+                if response.status != 200 or not self._is_trusted(group, self.peer, response.headers):
                     return
                 reply = decode(body)
         except aiohttp.ClientConnectorError:
@@ -344,15 +346,20 @@ class PeerLink:
         self._observers.rpc("install_snapshot", time.perf_counter() - started)
         return answer
 
-    async def fetch_payloads(self, group: str, listed: Sequence[Listed]) -> list[bytes | None]:
-        """Asks the peer for payloads. Raises the same errors as `send_chunk`."""
-        body = await self._ask(group, "payloads", encode_fetch(listed), CHUNK_TIMEOUT_S, is_trust_needed=False)
+    async def fetch_payloads(self, group: str, group_id: str, listed: Sequence[Listed]) -> list[bytes | None]:
+        """Asks the peer for payloads of the group with this identity. Raises the same errors as `send_chunk`."""
+
+        # The usual check would not do, because an empty node has no identity and matches every group.
+        def is_of_group(headers: Mapping[str, str]) -> bool:
+            return may_be_the_same(group_id, PeerClaims(headers).of(group)[1])
+
+        body = await self._ask(group, "payloads", encode_fetch(listed), CHUNK_TIMEOUT_S, is_of_group)
         return self._decoded(decode_fetch_reply, body)
 
     async def change_members(self, group: str, change: MemberChange) -> MemberChangeReply:
         """Sends a membership change to the peer. Raises the same errors as `send_chunk`."""
         timeout_s = CHANGE_SECONDS_MAX + POST_TIMEOUT_S
-        body = await self._ask(group, "members", encode_change(change), timeout_s, is_trust_needed=False)
+        body = await self._ask(group, "members", encode_change(change), timeout_s, lambda _: True)
         return self._decoded(decode_change_reply, body)
 
     async def start_transfer(self, group: str, successor: NodeId) -> TransferReply:
@@ -365,9 +372,13 @@ class PeerLink:
         return await self._ask(group, "inquiry", question, POST_TIMEOUT_S)
 
     async def _ask(
-        self, group: str, operation: str, data: bytes, timeout_s: float, *, is_trust_needed: bool = True
+        self, group: str, operation: str, data: bytes, timeout_s: float, accepts: _HeaderCheck | None = None
     ) -> bytes:
-        """Sends a POST request and returns the response body. Raises the same errors as `send_chunk`."""
+        """Sends a POST request and returns the response body. Raises the same errors as `send_chunk`.
+
+        `accepts` decides from the headers whether the response counts. By default, the peer must be trusted.
+        """
+        accepts = accepts or partial(self._is_trusted, group, self.peer)
         if self._session is None:
             raise ConnectionError("not started")
         url = f"{self._endpoint.url}/raft/{group}/{operation}"
@@ -377,7 +388,7 @@ class PeerLink:
                 body = await response.read()
                 if self._is_of_other_cluster(response.headers):
                     raise ConnectionError(f"{self.peer} belongs to another cluster")
-                if response.status != 200 or (is_trust_needed and not self._trusts(group, response)):
+                if response.status != 200 or not accepts(response.headers):
                     raise ConnectionError(f"{self.peer} answered {response.status}")
                 return body
         except (aiohttp.ClientError, OSError) as error:
@@ -389,9 +400,6 @@ class PeerLink:
             return decode_answer(body)
         except WireError as error:
             raise ConnectionError(f"{self.peer}: {error!r}") from error
-
-    def _trusts(self, group: str, response: aiohttp.ClientResponse) -> bool:
-        return self._is_trusted(group, self.peer, response.headers)
 
     def _is_of_other_cluster(self, headers: Mapping[str, str]) -> bool:
         """Returns True, and logs a warning, if the responding node belongs to another cluster."""

@@ -267,8 +267,8 @@ class HttpTransport:
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         return await self._link(chunk.message.to).send_chunk(self._group, chunk)
 
-    async def fetch_payloads(self, to: NodeId, listed: Sequence[Listed]) -> list[bytes | None]:
-        return await self._link(to).fetch_payloads(self._group, listed)
+    async def fetch_payloads(self, to: NodeId, group_id: str, listed: Sequence[Listed]) -> list[bytes | None]:
+        return await self._link(to).fetch_payloads(self._group, group_id, listed)
 
     def _link(self, to: NodeId) -> PeerLink:
         link = self._links.get(to)

@@ -100,7 +100,7 @@ class MemoryTransport:
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         return await self._network.deliver_chunk(chunk)
 
-    async def fetch_payloads(self, to: NodeId, listed):
+    async def fetch_payloads(self, to: NodeId, group_id: str, listed):
         return await self._network.reached(self._node, to).payloads.serve(listed)
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:

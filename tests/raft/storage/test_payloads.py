@@ -1,15 +1,12 @@
 """Tests `Payloads` with damaged files, and against a plain model."""
 
 import errno
-from contextlib import closing
 from random import Random
 
 import pytest
 
-from mufakat_server.raft.admission.group_identity import founded_group_id, given_group_id
-from mufakat_server.raft.core.types import Configuration, SnapshotMeta
+from mufakat_server.raft.admission.group_identity import founded_group_id, given_group_id, restored_group_id
 from mufakat_server.raft.payload_refs import Payload
-from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.payloads import Payloads
 from tests.raft.storage.memory import MEMORY_DIRECTORY, MemoryFile, MemoryFiles
 from tests.raft.storage.payload_workloads import LIMITS, manifest_of, payload
@@ -18,7 +15,13 @@ pytestmark = pytest.mark.usefixtures("small_payload_files")
 
 THREE = [payload(key, 20) for key in (1, 2, 3)]
 LISTED = [each[:2] for each in THREE]
-FOUNDED, GIVEN = (new(wall_us=lambda: 1, random=Random(1)) for new in (founded_group_id, given_group_id))
+IDENTITIES = {
+    "none": "",
+    "given": given_group_id(wall_us=lambda: 1, random=Random(1)),
+    "given too": given_group_id(wall_us=lambda: 2, random=Random(2)),
+    "founded": founded_group_id(wall_us=lambda: 3, random=Random(3)),
+    "restored": restored_group_id(4, wall_us=lambda: 4, random=Random(4)),
+}
 
 
 def with_one_file() -> tuple[MemoryFiles, Payloads, bytearray]:
@@ -70,18 +73,22 @@ def test_a_claim_keeps_only_the_files_that_its_group_is_known_to_have_written(wr
         assert payloads.lacking(LISTED) == ([] if is_kept else LISTED)
 
 
-@pytest.mark.parametrize(
-    ("earlier", "later", "is_kept"),
-    [(FOUNDED, FOUNDED, True), (FOUNDED, GIVEN, False), (GIVEN, FOUNDED, False), ("", GIVEN, True)],
-)
-def test_a_group_of_an_older_release_keeps_its_files_when_it_gets_an_identity(earlier, later, is_kept, tmp_path):
-    for group_id in (earlier, later):
-        with closing(open_storage(tmp_path)[0]) as storage:
-            storage.claim_payloads(SnapshotMeta(configuration=Configuration(("n1",), group_id=group_id)))
-            lacking = storage.payloads.lacking(LISTED)
-            storage.payloads.add(THREE)
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("later", IDENTITIES)
+@pytest.mark.parametrize("earlier", IDENTITIES)
+def test_files_survive_a_second_claim_only_if_it_is_from_the_same_group(earlier, later, restarts):
+    files = MemoryFiles()
+    payloads = Payloads(files, MEMORY_DIRECTORY)
+    payloads.claim(IDENTITIES[earlier])
+    payloads.add(THREE)
+    payloads = Payloads(files, MEMORY_DIRECTORY) if restarts else payloads
 
-    assert lacking == ([] if is_kept else LISTED)
+    payloads.claim(IDENTITIES[later])
+
+    is_same = earlier == later != "none"
+    # A group of an older release gets its identity late, possibly while its first snapshot needs the files.
+    is_late = not restarts and "none" in (earlier, later) and {earlier, later} <= {"none", "given", "given too"}
+    assert payloads.lacking(LISTED) == ([] if is_same or is_late else LISTED)
 
 
 def test_a_read_error_loses_only_the_payload_at_the_bad_sector(monkeypatch: pytest.MonkeyPatch) -> None:

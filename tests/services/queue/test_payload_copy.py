@@ -2,7 +2,7 @@
 
 import asyncio
 import errno
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from unittest.mock import AsyncMock, patch
 from zlib import crc32
@@ -10,7 +10,9 @@ from zlib import crc32
 import aiohttp
 import pytest
 
+from mufakat_server.raft.errors import Overloaded
 from mufakat_server.raft.payload_refs import listed_in_all
+from mufakat_server.raft.payloads.keeper import PayloadKeeper
 from mufakat_server.raft.payloads.reading import PayloadReader
 from mufakat_server.raft.storage.backup import backup_payloads
 from mufakat_server.raft.transport.client import CHUNK_TIMEOUT_S
@@ -318,21 +320,37 @@ def test_a_follower_waits_for_a_payload_that_the_leader_has_not_reported_as_dama
     assert not group.follower.payloads.files.damaged
 
 
+def keep_only_payload_files(backlog, name):
+    """Kills the node. An interrupted copy also leaves a node with payload files but without a log."""
+    files, (path, *_) = backlog.files(name)
+    for each in files.names(path.parent):
+        if each.endswith((".wal", ".snapshot")):
+            files.remove(path.with_name(each))
+    backlog.world.nodes[name].kill()
+
+
+def create_new_group(backlog, names):
+    """Wipes these nodes. The others must be stopped."""
+    for name in names:
+        backlog.world.nodes[name].lose_disk()
+    for name in names:
+        backlog.world.nodes[name].start()
+    backlog.world.until(lambda: backlog.world.leader("queue"), 60, "a new group has a leader")
+
+
+def fill_with_twins(backlog):
+    """Sends payloads with the keys, lengths and checksums of the earlier group's payloads."""
+    backlog.sent = 0
+    backlog.fill(COUNT, fields=lambda number: {"payload": twin_of(number)})
+
+
 @pytest.mark.parametrize("retained_bytes", [0, 10_000_000], ids=["by a snapshot", "by the log"])
 def test_a_node_that_catches_up_takes_no_payload_from_the_files_of_an_earlier_group(retained_bytes):
     with backlog_of(COUNT, MUFAKAT_LOG_RETAINED_BYTES_MAX=str(retained_bytes)) as backlog:
-        world, (files, (path, *_)) = backlog.world, backlog.files("n3")
-        # An interrupted copy also leaves a node with payload files but without a log.
-        for name in files.names(path.parent):
-            if name.endswith((".wal", ".snapshot")):
-                files.remove(path.with_name(name))
-        world.nodes["n3"].kill()
-        for name in ("n1", "n2"):
-            world.nodes[name].lose_disk()
-            world.nodes[name].start()
-        world.until(lambda: world.leader("queue"), 60, "a new group has a leader")
-        backlog.sent = 0
-        backlog.fill(COUNT, fields=lambda number: {"payload": twin_of(number)})
+        world = backlog.world
+        keep_only_payload_files(backlog, "n3")
+        create_new_group(backlog, ("n1", "n2"))
+        fill_with_twins(backlog)
 
         world.nodes["n3"].start()
         world.until_all_serve()
@@ -343,3 +361,48 @@ def test_a_node_that_catches_up_takes_no_payload_from_the_files_of_an_earlier_gr
         assert bool(replica.snapshotter.installed) == (not retained_bytes)
         assert {data[1:2] for data in stored.values()} == {b"x"}
         assert backlog.drain(at="n3") == [*map(twin_of, range(COUNT))]
+
+
+def test_a_node_supplies_no_payload_from_the_files_of_an_earlier_group():
+    with backlog_of(COUNT) as backlog:
+        world, listed = backlog.world, [*listed_in_all(backlog.replica("n3").payloads.files.manifest)]
+        keep_only_payload_files(backlog, "n3")
+        create_new_group(backlog, ("n1", "n2"))
+
+        # A node that is behind its leader does not free these files yet.
+        with patch.object(PayloadKeeper, "maybe_free"):
+            world.nodes["n3"].start()
+            world.until_all_serve()
+            fetched = world.run(backlog.replica("n3").payloads.serve(listed))
+
+        assert len(backlog.replica("n3").payloads.files.read(listed)) == len(listed) > 0
+        assert fetched == [None] * len(listed)
+
+
+def test_an_empty_node_fetches_no_payload_from_a_node_of_an_earlier_group():
+    with backlog_of(COUNT, nodes=5) as backlog:
+        world, members = backlog.world, ["n1", "n2", "n3", "n4"]
+        world.nodes["n5"].kill()
+        create_new_group(backlog, members)
+        assert backlog.ask("/admin/members", {"remove": {"id": "n5"}})["code"] == 200
+        world.until(lambda: backlog.replica("n1").machine.payloads, 30, "log version 14")
+        fill_with_twins(backlog)
+        leader = world.leader("queue").name
+        members.remove(empty := next(name for name in members if name != leader))
+        world.nodes[empty].lose_disk()
+        assert backlog.ask("/admin/members", {"remove": {"id": empty}}, at=leader)["code"] == 200
+        # The settings of the empty node still name n5.
+        for name in ("n5", empty):
+            world.nodes[name].start()
+
+        with ExitStack() as stack:
+            for name in members:
+                stack.enter_context(patch.object(backlog.replica(name).payloads, "serve", side_effect=Overloaded("")))
+            added = {"id": empty, "address": world.url(empty).removeprefix("http://")}
+            assert backlog.ask("/admin/members", {"add": added}, at=leader)["code"] == 200
+            world.sleep(5)
+            assert "n5" in backlog.replica(empty).connected_peers()
+            assert "payloads of the leader's snapshot are missing" in backlog.replica(empty).status().not_ready_reason
+        world.until(lambda: backlog.replica(empty).status().ready, 30, "the node is ready")
+
+        assert backlog.drain(at=empty) == [*map(twin_of, range(COUNT))]
