@@ -14,7 +14,7 @@ from mufakat_server.common.names import check_name
 from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import READ, WRITE
+from mufakat_server.services.base.api.errors import READ, WRITE, refused
 from mufakat_server.services.base.api.operation import (
     BY_STREAM,
     NO_NAMES,
@@ -57,7 +57,7 @@ from .answers import (
 )
 from .config_bodies import ConfigBody, configure_of
 from .exception_listing import Exceptions, ExceptionsQuery, exceptions_of
-from .local.consuming import consume, count_deliveries, dequeue_of
+from .local.consuming import can_send, consume, count_deliveries, dequeue_of
 from .local.growth import check_declaration, fit_reason
 from .local.loading import unreadable_error
 from .local.parts import local_queues
@@ -154,6 +154,9 @@ async def deq(
     check(result)
     if "answer" in result:
         return msgspec.convert(result, NotKept)
+    if call.undo is not None and not can_send(call, result.get("messages", [])):
+        # After an error, `undo` requeues the messages.
+        raise refused("overloaded", "This stream has too many unsent responses; read them, then try again.")
     count_deliveries(call, [(each["queue"], each["delivery"]) for each in result.get("messages", ())])
     return deliveries_of(result, many=body.max > 1)
 

@@ -105,6 +105,11 @@ class Call(ABC, Generic[MachineT]):
         calls this so that it does not take more items than it can send."""
         return CREDIT_MAX
 
+    def has_room(self, size: int) -> bool:
+        """Returns False if `size` more bytes could overflow the connection's send buffer, which would disconnect the
+        client. The result is valid until the next `await`."""
+        return True
+
     async def wait_writable(self) -> None:
         """Waits until the connection's send buffer has room. A streaming operation calls this before it takes items,
         if thousands of such operations may get items at once."""

@@ -30,7 +30,7 @@ from ..replicated.commands import Dequeue, DequeueFromSet, Nack, Pop, Take, sour
 from ..replicated.dequeuing import UNKNOWN_LIST, nothing_for
 from ..replicated.machine import QueueMachine
 from ..replicated.queue_sets import Source
-from ..replicated.results import DequeueResult
+from ..replicated.results import DeliveryResult, DequeueResult
 from .loading import PayloadLoader, unreadable_error
 from .parts import local_queues
 from .sleepers import Waiter
@@ -43,6 +43,8 @@ ATTEMPTS_MAX = 1_500
 POPS_AHEAD = 64
 #: A message whose payload no node supplies is tried again after this time.
 UNREADABLE_DELAY_MS = 30_000
+#: An estimate of the bytes that a message adds to a response, besides its payload and headers.
+ENVELOPE_BYTES = 512
 
 
 class ConsumerFields(TypedDict, total=False):
@@ -226,6 +228,13 @@ async def _load_messages(call: Call[QueueMachine], result: DequeueResult) -> Non
         # This ignores the messages that are delayed now, because their receipts have ended.
         local_queues(call.context).undelivered.requeue(result)
     raise unreadable_error(unreadable[0], "The message is delayed, and the next request gets other messages.")
+
+
+def can_send(call: Call, messages: list[DeliveryResult]) -> bool:
+    """Returns False if the messages do not fit into the connection's send buffer. The consumers of a connection
+    dequeue concurrently, and the size of their messages is known only afterwards."""
+    sizes = [len(each["payload"]) + len(each.get("headers", b"")) + ENVELOPE_BYTES for each in messages]
+    return not sizes or call.has_room(sum(sizes))
 
 
 def count_deliveries(call: Call, deliveries: list[tuple[str, int]]) -> None:

@@ -7,8 +7,12 @@ A delivered message stays in flight after its subscription or connection ends. W
 has `GRACE_SECONDS` to reconnect and *extend* its deliveries (renew their visibility timeouts). Messages that it does
 not extend are requeued. Such an interrupted delivery counts towards `max_deliveries`, so a message that always
 crashes its consumer becomes a dead letter.
+
+Messages that do not fit into the connection's send buffer are requeued at once, and that delivery does not count. The
+subscription continues when the buffer has drained.
 """
 
+import asyncio
 from collections.abc import AsyncGenerator
 from functools import partial
 from math import inf
@@ -22,9 +26,9 @@ from ..replicated.commands import Ack, AckBatch, AckThen, Extend, Nack, Reject, 
 from ..replicated.machine import QueueMachine
 from ..replicated.queue_sets import Source
 from ..replicated.results import DeliveryResult
-from .consuming import ask, dequeue_of, wait_ready
+from .consuming import ask, can_send, dequeue_of, wait_ready
 from .parts import local_queues
-from .requeuing import Unacked
+from .requeuing import Unacked, unseen
 
 #: Maximum number of messages that a subscription gets at once, so that other consumers also get their turn.
 PUSH_BATCH_MAX = 32
@@ -65,7 +69,8 @@ def unacked_of(call: Call[QueueMachine]) -> Unacked:
 async def subscribe(
     call: Call[QueueMachine], source: Source, visibility_ms: int, consumer: str | None
 ) -> AsyncGenerator[list[Message], None]:
-    """Yields batches of messages until the caller disconnects or cancels the subscription.
+    """Yields batches of messages until the caller disconnects or cancels the subscription. After each batch, the
+    caller must wait until the send buffer has drained. A batch is empty if that buffer was too full.
 
     Raises RaftError (see `RaftReplica.propose`), or ApiError if too many consumers wait or the dequeue is rejected.
     """
@@ -83,15 +88,24 @@ async def subscribe(
                     if not wait_lists.has_ready(source) and not await wait_ready(call, waiter, inf):
                         return
                     command = dequeue_of(call, source, count, visibility_ms, consumer, waits=True)
-                    messages = await _take(call, command, unacked)
+                    messages = await _take(call, command)
+                if can_send(call, messages):
+                    unacked.add({int(each["msg_id"]): each["receipt"] for each in messages})
+                else:
+                    await _give_back(call, messages)
+                    messages = []
+                # A disconnect now requeues the messages through `unacked`. Remove the request's own requeue callback.
+                call.undo = None
             yield messages_of(messages)
 
 
-async def _take(call: Call[QueueMachine], command: Take, unacked: Unacked) -> list[DeliveryResult]:
+async def _take(call: Call[QueueMachine], command: Take) -> list[DeliveryResult]:
     result = await ask(call, command)
     check(result)
-    messages = result.get("messages", [])
-    unacked.add({int(each["msg_id"]): each["receipt"] for each in messages})
-    # A disconnect now requeues the messages through `unacked`. Remove the request's own requeue callback.
-    call.undo = None
-    return messages
+    return result.get("messages", [])
+
+
+async def _give_back(call: Call[QueueMachine], messages: list[DeliveryResult]) -> None:
+    """Requeues unsent messages. Waits for that, because the next dequeue would otherwise pass them."""
+    nacks = [unseen((int(each["msg_id"]), each["receipt"])) for each in messages]
+    await asyncio.gather(*map(call.replicate_without_key, nacks))

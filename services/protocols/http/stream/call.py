@@ -31,6 +31,7 @@ class _Stream(Protocol):
     def is_disconnected(self) -> bool: ...
     def on_disconnect(self, do: Callable[[], None]) -> None: ...
     def quota_of(self, group: str, operation: str) -> ClientQuota: ...
+    def has_room(self, size: int) -> bool: ...
     async def wait_writable(self) -> None: ...
 
 
@@ -94,6 +95,9 @@ class StreamCall(Call[MachineT]):
         if not count:
             raise refused("stopping")
         return count
+
+    def has_room(self, size: int) -> bool:
+        return self._stream.has_room(size)
 
     async def wait_writable(self) -> None:
         await self._stream.wait_writable()

@@ -102,6 +102,11 @@ class Outbox:
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(first=self._socket.ping), name="ping a stream")
 
+    def has_room(self, size: int) -> bool:
+        """Returns True if `size` more bytes leave an eighth of the buffer for other responses. This is always True
+        for a caller that `wait_capacity` would not pause."""
+        return self._bytes <= HIGH_WATER_BYTES or self._bytes + size <= UNREAD_BYTES_MAX * 7 // 8
+
     async def wait_capacity(self) -> None:
         """Waits until the buffer has drained. Streaming operations call this between batches of events."""
         while self._bytes > HIGH_WATER_BYTES:

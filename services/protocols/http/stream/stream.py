@@ -163,6 +163,9 @@ class Stream:
             quota = self._quotas[key] = ClientQuota(self.context.sharing, self._asker)
         return quota
 
+    def has_room(self, size: int) -> bool:
+        return self._outbox.has_room(size)
+
     async def wait_writable(self) -> None:
         await self._outbox.wait_capacity()
 
