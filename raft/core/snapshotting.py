@@ -1,5 +1,7 @@
 """Snapshots and log compaction (paper 7, thesis 5). The I/O layer (the driver) creates, sends and stores the data."""
 
+from . import founding
+from .admission_state import may_name_one_group
 from .membership import ConfigurationHistory
 from .messages import InstallSnapshot, InstallSnapshotReply
 from .progress import ProgressState
@@ -44,6 +46,15 @@ def would_install(raft: Server, message: InstallSnapshot) -> bool:
 def is_of_this_group(raft: Server, snapshot: SnapshotMeta) -> bool:
     """Returns False for a snapshot of another group, or of another draft. Those have their own terms and payloads."""
     return raft.configuration.group_id in ("", snapshot.configuration.group_id)
+
+
+def is_foreign(raft: Server, snapshot: SnapshotMeta) -> bool:
+    """Returns True if this server belongs to another group than the snapshot. An empty server accepts every leader,
+    so it can join another group during a transfer. Check this again after each wait."""
+    group_id = snapshot.configuration.group_id
+    if not group_id or not founding.has_group(raft):
+        return False
+    return not may_name_one_group(founding.committed_group_id(raft), group_id)
 
 
 def on_offered(raft: Server, snapshot: SnapshotMeta) -> None:

@@ -152,7 +152,7 @@ class Transport(Protocol):
     async def fetch_payloads(self, to: NodeId, group_id: str, listed: Sequence[Listed]) -> list[bytes | None]:
         """Returns the peer's payloads in the same order, and None for each that is missing or damaged there. The
         caller must verify them. It may ask for `FETCH_BYTES_MAX`, or for one larger payload. Raises ConnectionError
-        if the peer's group identity contradicts `group_id`."""
+        if the peer does not report the identity `group_id`, or one that this group may have got later."""
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         """Sends a membership change to the leader."""

@@ -148,7 +148,7 @@ class PayloadCopy:
             await self._pulse.wait_until(lambda: self._applier.applied_index >= committed)
         left: list[Listed] = []
         for group in in_groups(wanted, self._files.file_bytes_max):
-            await self._reader.save_from_state(group)
+            await self._reader.save_from_state(self.meta, group)
             # This node's own snapshot may have moved a payload from the state to a file in the meantime.
             left += await self._disk.run_aside(partial(self._files.lacking, group))
         return left

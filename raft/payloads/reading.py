@@ -12,6 +12,7 @@ from typing import NamedTuple
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.yielding import in_slices
 
+from ..core import snapshotting
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, NodeId, SnapshotMeta
 from ..errors import Overloaded, Stopping
@@ -54,7 +55,7 @@ class Sources:
         self, transport: Transport, snapshot: SnapshotMeta, peers: Iterable[NodeId], timeout_s: float | None = None
     ) -> None:
         self._transport = transport
-        self._group_id = snapshot.configuration.group_id
+        self.snapshot = snapshot
         self._peers = list(peers)
         self._timeout_s = timeout_s
 
@@ -71,7 +72,7 @@ class Sources:
 
     async def _ask(self, peer: NodeId, group: list[Listed], fetched: Fetched) -> None:
         async with asyncio.timeout(self._timeout_s):
-            answers = await self._transport.fetch_payloads(peer, self._group_id, group)
+            answers = await self._transport.fetch_payloads(peer, self.snapshot.configuration.group_id, group)
         for (key, ref), data in zip(group, answers, strict=False):
             if data is None:
                 fetched.unreadable.add((peer, key))
@@ -184,14 +185,16 @@ class PayloadReader:
         found = fetched.found
         # The last intact copy may be in this node's state, which a leader's snapshot is about to replace.
         found |= self._in_memory([each for each in listed if each[0] not in found])
-        await self._save(listed, found)
+        await self._save(sources.snapshot, listed, found)
         return fetched
 
-    async def save_from_state(self, listed: Sequence[Listed]) -> None:
+    async def save_from_state(self, snapshot: SnapshotMeta, listed: Sequence[Listed]) -> None:
         """Like `obtain`, but asks no peer."""
-        await self._save(listed, self._in_memory(listed))
+        await self._save(snapshot, listed, self._in_memory(listed))
 
-    async def _save(self, listed: Sequence[Listed], found: dict[int, bytes]) -> None:
+    async def _save(self, snapshot: SnapshotMeta, listed: Sequence[Listed], found: dict[int, bytes]) -> None:
+        if snapshotting.is_foreign(self._core, snapshot):
+            return
         obtained = [Payload(key, ref, found[key]) for key, ref in listed if key in found]
         await self._disk.run_aside(partial(self.files.add, obtained))
 

@@ -234,7 +234,7 @@ class Snapshotter:
     async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes], payloads: StatePayloads) -> None:
         try:
             await payloads.complete()
-            if payloads.manifest or self._storage.payloads.last_number:
+            if payloads.manifest:
                 await self._disk.run_aside(partial(self._storage.claim_payloads, meta))
             await self.keeper.write(payloads)
             await self._save(meta, chunks, payloads.manifest)

@@ -47,6 +47,8 @@ PAUSE_SECONDS_MAX = 5.0
 #: A follower that is fetching payloads reports its progress at this interval.
 POLL_SECONDS = 0.5
 
+_OF_ANOTHER_GROUP = SnapshotChunkReply(0, refusal="the follower has joined another group")
+
 logger = get_logger("raft.snapshots")
 
 
@@ -252,6 +254,8 @@ class SnapshotReceiving:
             self._fraction = offset / max(1, chunk.size)
             if offset < chunk.size:
                 return SnapshotChunkReply(offset)
+            if snapshotting.is_foreign(self._core, chunk.message.snapshot):
+                return _OF_ANOTHER_GROUP
             # The payloads that `_finish` finds on disk must stay there until `expect` protects them.
             with self._keeper.hold():
                 meta, manifest, lacking = await run_aside(partial(self._finish, chunk.snapshot_id))
@@ -354,6 +358,8 @@ class SnapshotReceiving:
             logger.info("there is disk space for the leader's snapshot again", group=self._config.group)
 
     async def _pass_to_core(self, message: InstallSnapshot, next_offset: int) -> SnapshotChunkReply:
+        if snapshotting.is_foreign(self._core, message.snapshot):
+            return _OF_ANOTHER_GROUP
         reply = await self._call(message, self._config.request_timeout_ms / 1000)
         if isinstance(reply, InstallSnapshotReply | AppendEntriesReply):
             return SnapshotChunkReply(next_offset, reply)

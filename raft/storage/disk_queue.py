@@ -179,7 +179,13 @@ class DiskQueue:
             DiskClosed: the queue was closed first.
             OSError: the fatal error that was passed to `on_fatal`.
         """
-        await self.run_aside(lambda: self._storage.save_snapshot(meta, self._until_closing(chunks), manifest))
+
+        def save() -> None:
+            # This is the last chance to claim the files, and later snapshots may need them.
+            self._storage.claim_payloads(meta)
+            self._storage.save_snapshot(meta, self._until_closing(chunks), manifest)
+
+        await self.run_aside(save)
         self._saved = meta
         limit = meta.index if compact_index is None else compact_index
         await self._enqueue(self._log_queue, lambda: self._mark(meta, limit))

@@ -67,7 +67,9 @@ class Payloads:
         self.damaged: dict[int, int] = {}
         #: Makes the files smaller than `FILE_BYTES`, and the compaction stricter. Any thread may set it.
         self.limit_bytes = sys.maxsize
-        for name in files.names(directory):
+        names = files.names(directory)
+        self._had_owner_file = OWNER_NAME in names
+        for name in names:
             if (number := number_of(name)) is not None:
                 self.last_number = number
                 try:
@@ -88,11 +90,18 @@ class Payloads:
         # A group of an older release may get its identity between two claims, while a snapshot needs the files.
         if self._owner is not None and may_name_one_group(self._owner, group_id):
             group_id = group_id or self._owner
-        elif self._by_number and not (group_id and self._is_recorded(group_id)):
-            self._delete([*self._by_number.values()])
-            self._files.sync_directory(self._directory)
+        elif (self.last_number or self._had_owner_file) and not (group_id and self._is_recorded(group_id)):
+            self._delete_all()
         if group_id != self._owner:
             self._owner, self._is_owner_due = group_id, True
+
+    def _delete_all(self) -> None:
+        self._delete([*self._by_number.values()])
+        while self._unreadable:
+            self._remove(self._unreadable.pop())
+        self._remove(self._directory / OWNER_NAME)
+        # This also covers the files that `free` has deleted. They must not return under the new owner.
+        self._files.sync_directory(self._directory)
 
     def _is_recorded(self, group_id: str) -> bool:
         line = f"{group_id}\n".encode()

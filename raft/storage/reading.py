@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from ..core.admission_state import may_name_one_group
 from ..core.types import Entry, HardState, Index, SnapshotMeta, Term
 from ..payload_refs import Manifest
 from .errors import CorruptLog, CorruptSnapshot
@@ -87,7 +88,8 @@ def _choose_snapshot(snapshots: Snapshots, log: LogContents, directory: Path) ->
             continue
         if meta == newest:
             return meta, ""
-        if index < newest.index:
+        # An interrupted transfer can have left a snapshot of another group.
+        if index < newest.index and may_name_one_group(meta.configuration.group_id, newest.configuration.group_id):
             return meta, snapshots.path(newest).name
     raise damage or CorruptSnapshot(str(snapshots.path(newest)), 0, "the file is missing")
 

@@ -32,7 +32,8 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import WireError
 
 from ..admission.cluster_id import ClusterId
-from ..admission.group_identity import is_group_id, may_be_the_same
+from ..admission.group_identity import is_group_id
+from ..core.admission_state import may_name_one_group
 from ..core.messages import AppendEntries, AppendEntriesReply, ReadIndex, RequestVote
 from ..core.types import NodeId
 from ..group.membership import CHANGE_SECONDS_MAX
@@ -351,7 +352,8 @@ class PeerLink:
 
         # The usual check would not do, because an empty node has no identity and matches every group.
         def is_of_group(headers: Mapping[str, str]) -> bool:
-            return may_be_the_same(group_id, PeerClaims(headers).of(group)[1])
+            _, reported = PeerClaims(headers).of(group)
+            return reported == group_id or (is_group_id(reported) and may_name_one_group(group_id, reported))
 
         body = await self._ask(group, "payloads", encode_fetch(listed), CHUNK_TIMEOUT_S, is_of_group)
         return self._decoded(decode_fetch_reply, body)

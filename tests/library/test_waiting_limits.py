@@ -13,12 +13,13 @@ import pytest
 
 import mufakat
 from mufakat._caching.renewing import LEASE_SECONDS
-from mufakat._connection import nodes, subscription
+from mufakat._connection import http, nodes, subscription
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket
 from mufakat.testing import simulated_cluster
 from mufakat_server.raft.requests import flow_control
 from mufakat_server.services.protocols.http.stream import route, stream, waiting
+from mufakat_server.services.protocols.http.stream.waiting import RENEWALS
 
 LIMIT = 4
 WAIT_SECONDS = 200
@@ -206,3 +207,7 @@ def test_a_full_pool_of_connections_is_reported_once(run, caplog):
     run(story)
 
     assert caplog.text.count("http_waiting_max") == 1
+
+
+def test_the_library_and_the_server_prefer_the_same_renewals():
+    assert http.RENEWALS == RENEWALS

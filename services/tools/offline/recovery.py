@@ -134,10 +134,10 @@ def _write_payloads(recovery: Recovery, directory: Path, progress: Progress) -> 
     if any(key not in recovery.payloads.in_memory for key, _ in listed_in_all(recovery.payloads.manifest)):
         share_files(recovery.disk.directory, directory, progress)
     with closing(open_storage(directory)[0]) as storage:
-        storage.payloads.use(recovery.meta.index, recovery.payloads.manifest)
+        # After this, `add` relies on no shared file. Such a file may have a damaged copy of a payload from the log,
+        # or the payload that another leader has committed with the key of an uncommitted entry.
+        storage.payloads.settle()
         for payloads in in_files(recovery.payloads.in_memory.values()):
-            # A file may have a damaged copy of a payload from the log. Without the check, `add` would rely on it.
-            storage.payloads.check([(key, ref) for key, ref, _ in payloads])
             storage.payloads.add(payloads)
 
 

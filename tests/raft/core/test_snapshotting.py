@@ -259,6 +259,27 @@ def test_offered_snapshot_of_another_group_commits_nothing(group_id, committed) 
     assert committed == follower.core.log.commit_index
 
 
+@pytest.mark.parametrize(
+    ("own", "other", "is_foreign"),
+    [
+        (None, "g1", False),
+        ("g1", "g1", False),
+        ("g1", "g2", True),
+        ("", "g1", False),
+        ("", "r1", True),
+        ("g1", "", False),
+    ],
+)
+def test_snapshot_is_foreign_only_if_the_identities_prove_it(own, other, is_foreign) -> None:
+    follower = Replica()
+    if own is not None:
+        first = configuration_entry(1, Configuration(THREE.voters, group_id=own))
+        follower = Replica(disk=Disk(HardState(1), [first])).receive(append("b", 5, (1, 1), commit=1))
+    snapshot = SnapshotMeta(9, 1, 0, Configuration(THREE.voters, group_id=other))
+
+    assert snapshotting.is_foreign(follower.core, snapshot) == is_foreign
+
+
 def test_leader_ignores_an_offered_snapshot() -> None:
     leader = leader_of(disk=Disk(HardState(1), entries(1, 1)))
 

@@ -43,6 +43,9 @@ class FakeStorage:
     def seal(self) -> None:
         self.calls.append("seal")
 
+    def claim_payloads(self, meta: SnapshotMeta) -> None:
+        """This storage has no payload files."""
+
     def save_snapshot(self, meta: SnapshotMeta, chunks: Iterator[bytes], manifest=()) -> None:
         for _ in chunks:
             pass

@@ -1,13 +1,16 @@
 """Tests `Payloads` with damaged files, and against a plain model."""
 
 import errno
+from contextlib import suppress
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
 from mufakat_server.raft.admission.group_identity import founded_group_id, given_group_id, restored_group_id
 from mufakat_server.raft.payload_refs import Payload
 from mufakat_server.raft.storage.payloads import Payloads
+from mufakat_server.services.simulation.disk import Disk
 from tests.raft.storage.memory import MEMORY_DIRECTORY, MemoryFile, MemoryFiles
 from tests.raft.storage.payload_workloads import LIMITS, manifest_of, payload
 
@@ -89,6 +92,53 @@ def test_files_survive_a_second_claim_only_if_it_is_from_the_same_group(earlier,
     # A group of an older release gets its identity late, possibly while its first snapshot needs the files.
     is_late = not restarts and "none" in (earlier, later) and {earlier, later} <= {"none", "given", "given too"}
     assert payloads.lacking(LISTED) == ([] if is_same or is_late else LISTED)
+
+
+def test_a_claim_deletes_a_file_that_was_unreadable_at_the_start():
+    files = MemoryFiles()
+    Payloads(files, MEMORY_DIRECTORY).add(THREE)
+    with patch.object(files, "open_readonly", side_effect=OSError(errno.EIO, "once")):
+        payloads = Payloads(files, MEMORY_DIRECTORY)
+
+    payloads.claim("ours")
+
+    assert Payloads(files, MEMORY_DIRECTORY).lacking(LISTED) == LISTED
+
+
+def test_the_record_of_an_earlier_owner_does_not_cover_later_files():
+    files = MemoryFiles()
+    payloads = Payloads(files, MEMORY_DIRECTORY)
+    payloads.claim("theirs")
+    payloads.add(THREE)
+    payloads.settle()
+    payloads.free()
+    Payloads(files, MEMORY_DIRECTORY).claim("ours")
+    # After its first snapshot, a node claims nothing.
+    Payloads(files, MEMORY_DIRECTORY).add(THREE)
+
+    payloads = Payloads(files, MEMORY_DIRECTORY)
+    payloads.claim("theirs")
+
+    assert payloads.lacking(LISTED) == LISTED
+
+
+def test_freed_files_do_not_return_under_a_new_owner_after_a_power_loss():
+    for seed in range(100):
+        disk = Disk(Random(seed), lambda seconds: False, count=lambda name: None)
+        disk.files.make_directory(MEMORY_DIRECTORY)
+        payloads = Payloads(disk.files, MEMORY_DIRECTORY)
+        payloads.add(THREE)
+        payloads.settle()
+        payloads.free()
+        payloads.claim("ours")
+        with patch.object(disk.files, "sync_directory", side_effect=InterruptedError), suppress(InterruptedError):
+            payloads.add([payload(4, 20)])
+        disk.power_lost()
+
+        payloads = Payloads(disk.files, MEMORY_DIRECTORY)
+        payloads.claim("ours")
+
+        assert payloads.lacking(LISTED) == LISTED, seed
 
 
 def test_a_read_error_loses_only_the_payload_at_the_bad_sector(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -111,6 +111,20 @@ def test_damaged_snapshot_without_a_fallback_is_rejected(tmp_path: Path, how: st
     assert sorted(path.name for path in tmp_path.iterdir()) == before
 
 
+def test_damaged_snapshot_is_not_replaced_by_that_of_another_group(tmp_path: Path) -> None:
+    storage = with_snapshots(tmp_path)
+    # An interrupted transfer also leaves a file without a marker.
+    storage.save_snapshot(SnapshotMeta(5, 1, 0, Configuration(("a",), group_id="theirs")), [b"their state"])
+    take_snapshot(storage, SnapshotMeta(15, 1, 0, Configuration(("a",), group_id="ours")), b"x" * 1000)
+    crash(storage)
+    path = spoil(tmp_path, 15, "flipped")
+
+    with pytest.raises(CorruptSnapshot) as caught:
+        reopen(tmp_path)
+
+    assert caught.value.path == str(path)
+
+
 def spoil(directory: Path, index: int, how: str) -> Path:
     (path,) = directory.glob(f"{index:020d}-*.snapshot")
     content = bytearray(path.read_bytes())

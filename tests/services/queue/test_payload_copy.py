@@ -2,114 +2,26 @@
 
 import asyncio
 import errno
-from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from unittest.mock import AsyncMock, patch
-from zlib import crc32
 
 import aiohttp
 import pytest
 
-from mufakat_server.raft.errors import Overloaded
 from mufakat_server.raft.payload_refs import listed_in_all
-from mufakat_server.raft.payloads.keeper import PayloadKeeper
 from mufakat_server.raft.payloads.reading import PayloadReader
 from mufakat_server.raft.storage.backup import backup_payloads
 from mufakat_server.raft.transport.client import CHUNK_TIMEOUT_S
-from tests.collisions import FREE_LETTERS, with_checksum
 from tests.services.queue.backlog import FILE_BYTES, backlog_of, text
+from tests.services.queue.lagging import COUNT, Group, delayed, hang, twin_of
 
 pytestmark = pytest.mark.long
-
-COUNT = 200
-
-
-class Group:
-    """Three nodes, of which `lagging` is cut off and needs a snapshot.
-
-    Args:
-        first: the payload of the first message.
-        uncommitted: a payload that `lagging` appends as the leader, after it is cut off.
-    """
-
-    def __init__(self, backlog, *, first=None, uncommitted=None):
-        self.backlog, self.world = backlog, backlog.world
-        self.leader = self.world.leader("queue").name
-        self.lagging, self.other = (name for name in self.world.nodes if name != self.leader)
-        # The lagging node has these payloads in memory.
-        backlog.fill(20, fields=lambda number: {"payload": first} if first and not number else {})
-        if uncommitted:
-            self._lose_leader(uncommitted)
-        else:
-            self.world.isolate(self.lagging)
-        self.world.sleep(3)
-        backlog.fill(COUNT - 20, at=self.leader)
-        for name in (self.leader, self.other):
-            backlog.replica(name).snapshotter.is_requested = True
-        self.world.sleep(1)
-
-    def _lose_leader(self, payload):
-        others = (self.lagging, self.other)
-        self.lagging = self.leader
-        self.world.isolate(self.lagging)
-        self.backlog.ask("/queue/push", {"queue": "q", "payload": payload}, at=self.lagging)
-        log = self.follower.core.log
-        assert payload.encode() in log.entry(log.commit_index + 1).data
-        self.world.until(lambda: any(self.backlog.replica(name).leads for name in others), 10, "a new leader")
-        self.leader, self.other = others if self.backlog.replica(others[0]).leads else others[::-1]
-
-    @property
-    def follower(self):
-        return self.backlog.replica(self.lagging)
-
-    def restart_follower(self):
-        """The follower then has its payloads only in its log, and does not know which entries are committed."""
-        node = self.world.nodes[self.lagging]
-        node.kill()
-        node.start()
-        self.world.until(lambda: node.is_serving, 10, "the follower runs")
-        assert not self.follower.applier.applied_index
-
-    def mend_leader_last(self):
-        """An attempt to copy uses only the peers that are connected when it begins."""
-        hosts = [self.world.nodes[name].host for name in (self.lagging, self.other)]
-        for pair in (hosts, hosts[::-1]):
-            self.world.network.mend(*pair)
-        self.world.until(self.follower.connected_peers, 5, "the followers are connected")
-        self.world.mend()
-
-    def begin_copy(self):
-        self.world.mend()
-        self.world.until(lambda: self.follower.payloads.files.file_bytes, 30, "the copy has begun")
-        assert not self.follower.snapshotter.installed
-
-    def wait_installed(self, seconds=20):
-        self.world.until(lambda: self.follower.snapshotter.installed, seconds, "the snapshot is installed")
-
-    def accepts_writes(self, at):
-        return self.backlog.ask("/queue/push", {"queue": "other", "payload": 1}, at=at)["code"] == 200
 
 
 @pytest.fixture
 def group():
     with backlog_of(0) as backlog:
         yield Group(backlog)
-
-
-@contextmanager
-def delayed(method, seconds):
-    original = getattr(PayloadReader, method)
-
-    async def later(*arguments):
-        await asyncio.sleep(seconds)
-        return await original(*arguments)
-
-    with patch.object(PayloadReader, method, later):
-        yield
-
-
-async def hang(_):
-    await asyncio.Event().wait()
 
 
 @pytest.mark.parametrize("stays", [0, 1], ids=["all messages leave", "each file keeps a message"])
@@ -260,12 +172,6 @@ def test_a_follower_saves_the_last_copy_of_a_payload_from_the_log_that_it_replac
     assert group.backlog.drain(at=group.leader) == [*map(text, range(COUNT))]
 
 
-def twin_of(number: int) -> str:
-    """Returns another payload with the length and the checksum of `text(number)`."""
-    checksum = crc32(f'"{text(number)}"'.encode())
-    return with_checksum("x" * (len(text(number)) - FREE_LETTERS), checksum, before=b'"', after=b'"')
-
-
 def check_damaged_until_the_other_node_returns(group: Group, message_id: int) -> None:
     backlog, world = group.backlog, group.world
     backlog.damage(group.leader, message_id)
@@ -318,91 +224,3 @@ def test_a_follower_waits_for_a_payload_that_the_leader_has_not_reported_as_dama
 
     group.wait_installed(seconds=CHUNK_TIMEOUT_S + 15)
     assert not group.follower.payloads.files.damaged
-
-
-def keep_only_payload_files(backlog, name):
-    """Kills the node. An interrupted copy also leaves a node with payload files but without a log."""
-    files, (path, *_) = backlog.files(name)
-    for each in files.names(path.parent):
-        if each.endswith((".wal", ".snapshot")):
-            files.remove(path.with_name(each))
-    backlog.world.nodes[name].kill()
-
-
-def create_new_group(backlog, names):
-    """Wipes these nodes. The others must be stopped."""
-    for name in names:
-        backlog.world.nodes[name].lose_disk()
-    for name in names:
-        backlog.world.nodes[name].start()
-    backlog.world.until(lambda: backlog.world.leader("queue"), 60, "a new group has a leader")
-
-
-def fill_with_twins(backlog):
-    """Sends payloads with the keys, lengths and checksums of the earlier group's payloads."""
-    backlog.sent = 0
-    backlog.fill(COUNT, fields=lambda number: {"payload": twin_of(number)})
-
-
-@pytest.mark.parametrize("retained_bytes", [0, 10_000_000], ids=["by a snapshot", "by the log"])
-def test_a_node_that_catches_up_takes_no_payload_from_the_files_of_an_earlier_group(retained_bytes):
-    with backlog_of(COUNT, MUFAKAT_LOG_RETAINED_BYTES_MAX=str(retained_bytes)) as backlog:
-        world = backlog.world
-        keep_only_payload_files(backlog, "n3")
-        create_new_group(backlog, ("n1", "n2"))
-        fill_with_twins(backlog)
-
-        world.nodes["n3"].start()
-        world.until_all_serve()
-        world.until(lambda: backlog.on_disk("n3"), 30, "n3 has payloads on disk")
-
-        replica = backlog.replica("n3")
-        stored = replica.payloads.files.read([*listed_in_all(replica.payloads.files.manifest)])
-        assert bool(replica.snapshotter.installed) == (not retained_bytes)
-        assert {data[1:2] for data in stored.values()} == {b"x"}
-        assert backlog.drain(at="n3") == [*map(twin_of, range(COUNT))]
-
-
-def test_a_node_supplies_no_payload_from_the_files_of_an_earlier_group():
-    with backlog_of(COUNT) as backlog:
-        world, listed = backlog.world, [*listed_in_all(backlog.replica("n3").payloads.files.manifest)]
-        keep_only_payload_files(backlog, "n3")
-        create_new_group(backlog, ("n1", "n2"))
-
-        # A node that is behind its leader does not free these files yet.
-        with patch.object(PayloadKeeper, "maybe_free"):
-            world.nodes["n3"].start()
-            world.until_all_serve()
-            fetched = world.run(backlog.replica("n3").payloads.serve(listed))
-
-        assert len(backlog.replica("n3").payloads.files.read(listed)) == len(listed) > 0
-        assert fetched == [None] * len(listed)
-
-
-def test_an_empty_node_fetches_no_payload_from_a_node_of_an_earlier_group():
-    with backlog_of(COUNT, nodes=5) as backlog:
-        world, members = backlog.world, ["n1", "n2", "n3", "n4"]
-        world.nodes["n5"].kill()
-        create_new_group(backlog, members)
-        assert backlog.ask("/admin/members", {"remove": {"id": "n5"}})["code"] == 200
-        world.until(lambda: backlog.replica("n1").machine.payloads, 30, "log version 14")
-        fill_with_twins(backlog)
-        leader = world.leader("queue").name
-        members.remove(empty := next(name for name in members if name != leader))
-        world.nodes[empty].lose_disk()
-        assert backlog.ask("/admin/members", {"remove": {"id": empty}}, at=leader)["code"] == 200
-        # The settings of the empty node still name n5.
-        for name in ("n5", empty):
-            world.nodes[name].start()
-
-        with ExitStack() as stack:
-            for name in members:
-                stack.enter_context(patch.object(backlog.replica(name).payloads, "serve", side_effect=Overloaded("")))
-            added = {"id": empty, "address": world.url(empty).removeprefix("http://")}
-            assert backlog.ask("/admin/members", {"add": added}, at=leader)["code"] == 200
-            world.sleep(5)
-            assert "n5" in backlog.replica(empty).connected_peers()
-            assert "payloads of the leader's snapshot are missing" in backlog.replica(empty).status().not_ready_reason
-        world.until(lambda: backlog.replica(empty).status().ready, 30, "the node is ready")
-
-        assert backlog.drain(at=empty) == [*map(twin_of, range(COUNT))]
