@@ -59,3 +59,32 @@ def test_a_burst_arrives_in_order_and_uses_no_attempts(receive: Callable[..., An
 
     assert not overflows
     assert seen == [[(number, 1) for number in range(MESSAGES)]] * QUEUES
+
+
+@pytest.mark.long
+def test_a_busy_subscription_does_not_starve_another_one_of_its_connection():
+    order = []
+
+    async def work(queue: mufakat.Queue, count: int) -> None:
+        acks = []
+        async with aclosing(queue.consume(concurrency=32)) as messages:
+            while len(acks) < count:
+                acks.append(asyncio.ensure_future((await anext(messages)).ack()))
+                order.append(queue.name)
+            await asyncio.gather(*acks)
+
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses) as client:
+            counts = {client.queue("busy"): 90, client.queue("quiet"): 9}
+            for queue, count in counts.items():
+                for _ in range(count):
+                    await queue.send("x" * 500_000)
+            network, nodes = cluster.world.network, cluster.world.hosts("nodes")
+            for host in set(network.hosts.values()) - set(nodes):
+                network.link(nodes[0], host).bytes_per_s = 125_000_000
+            await asyncio.gather(*map(work, counts, counts.values()))
+
+    with simulated_cluster(1) as cluster:
+        cluster.run(story())
+
+    assert order.index("quiet") < 45

@@ -8,8 +8,8 @@ has `GRACE_SECONDS` to reconnect and *extend* its deliveries (renew their visibi
 not extend are requeued. Such an interrupted delivery counts towards `max_deliveries`, so a message that always
 crashes its consumer becomes a dead letter.
 
-Messages that do not fit into the connection's send buffer are requeued at once, and that delivery does not count. The
-subscription continues when the buffer has drained.
+Messages that do not fit into the connection's send buffer are requeued at once. They use no attempt, but they
+count towards a rate limit. The subscription continues when the buffer has drained.
 """
 
 import asyncio
@@ -77,10 +77,11 @@ async def subscribe(
     if call.given_key is not None:
         raise bad_request("A subscription does not accept an `idempotency_key`; each message has a receipt.")
     unacked, wait_lists = unacked_of(call), local_queues(call.context).wait_lists
+    batch_max = PUSH_BATCH_MAX
     with wait_lists.keeping(source):
         while True:
             credit = await call.wait_credit()
-            count = min(credit, await unacked.wait_for_space(), PUSH_BATCH_MAX)
+            count = min(credit, await unacked.wait_for_space(), batch_max)
             with wait_lists.waiter_in(source) as waiter:
                 messages: list[DeliveryResult] = []
                 while not messages:
@@ -91,9 +92,11 @@ async def subscribe(
                     messages = await _take(call, command)
                 if can_send(call, messages):
                     unacked.add({int(each["msg_id"]): each["receipt"] for each in messages})
+                    batch_max = min(2 * batch_max, PUSH_BATCH_MAX)
                 else:
                     await _give_back(call, messages)
-                    messages = []
+                    # A full batch would lose to the next batch of a busy subscription again.
+                    messages, batch_max = [], 1
                 # A disconnect now requeues the messages through `unacked`. Remove the request's own requeue callback.
                 call.undo = None
             yield messages_of(messages)
