@@ -30,7 +30,7 @@ def keep_only_payload_files(backlog, name):
 
 
 def create_new_group(backlog, names):
-    """Wipes these nodes. The others must be stopped."""
+    """Wipes and restarts these nodes. The other nodes must be stopped or cut off."""
     for name in names:
         backlog.world.nodes[name].lose_disk()
     for name in names:
@@ -98,7 +98,7 @@ def test_an_empty_node_fetches_no_payload_from_a_node_of_an_earlier_group():
         with ExitStack() as stack:
             for name in members:
                 stack.enter_context(patch.object(backlog.replica(name).payloads, "serve", side_effect=Overloaded("")))
-            added = {"id": empty, "address": world.url(empty).removeprefix("http://")}
+            added = {"id": empty, "address": world.address(empty)}
             assert backlog.ask("/admin/members", {"add": added}, at=leader)["code"] == 200
             world.sleep(5)
             assert "n5" in backlog.replica(empty).connected_peers()
@@ -109,7 +109,7 @@ def test_an_empty_node_fetches_no_payload_from_a_node_of_an_earlier_group():
 
 
 def test_a_node_takes_no_payload_from_an_empty_peer_that_supplies_its_old_files():
-    """Release 0.3.0 does that."""
+    """An empty node of release 0.3.0 supplies the payloads of any file in its directory."""
     with backlog_of(0) as backlog:
         world = backlog.world
         fill_with_twins(backlog)
@@ -136,7 +136,7 @@ def test_a_node_takes_no_payload_from_an_empty_peer_that_supplies_its_old_files(
 
 
 def split_into_two_groups(backlog, *, retained_bytes):
-    """Leaves the first group to n1. The nodes n2 to n4 create a second one, with a shorter log. n5 is stopped."""
+    """Makes n1 the only member of the first group, and stops n5. n2 to n4 create a group with a shorter log."""
     world, second = backlog.world, ("n2", "n3", "n4")
     for name in (*second, "n5"):
         assert backlog.ask("/admin/members", {"remove": {"id": name}})["code"] == 200
