@@ -7,7 +7,9 @@ from collections import Counter
 
 import pytest
 
+import mufakat
 from bench.nodes import Nodes
+from mufakat_server.services.cache.local.lines import LocalLine
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.chaos.faults import ask
 from tests.chaos.soak import leaks, probe
@@ -15,6 +17,7 @@ from tests.chaos.soak.census import CYCLES_MIN, WARM_UP_CYCLES, Census, stops_gr
 from tests.chaos.soak.leaks import MIB, Measurement, has_no_leak
 from tests.chaos.soak.probe import Heap
 from tests.chaos.soak.resources import FULL_SECONDS, PERIOD_SECONDS
+from tests.chaos.soak.schedule import SURVIVOR
 from tests.chaos.soak.simulated import census_of
 from tests.cluster.tools import free_node_port
 
@@ -99,3 +102,28 @@ def test_the_census_counts_the_objects_of_one_simulated_node():
         census = census_of(world).objects
 
     assert {f"state {Leaked.__qualname__}": 100} == {name: n for name, n in census.items() if "Leaked" in name}
+
+
+@pytest.mark.long
+def test_the_census_tells_valid_local_copies_from_outdated_ones():
+    async def write(url):
+        async with mufakat.connect(url) as client:
+            for key in "abc":
+                await client.cache().put(key, "value")
+
+    with mufakat_world(1) as world:
+        world.until_all_serve()
+        node = [*world.nodes.values()][SURVIVOR]
+        world.run(write(world.url(node.name)))
+        for key in ("a", "removed"):
+            node.context.services.cache.coherence._held.put(key, LocalLine(version=1, size=1))
+        census = census_of(world).objects
+
+    assert (census["valid LocalLine"], census["copies LocalLine"]) == (2, 2)
+
+
+@pytest.mark.parametrize(("name", "passed"), [("valid LocalLine", True), ("copies LocalLine", False)])
+def test_only_outdated_local_copies_must_stop_growing(name, passed):
+    censuses = [Census(Counter({name: cycle, "rest str": 5}), Counter()) for cycle in range(CYCLES_MIN)]
+
+    assert stops_growing(censuses, "objects").passed is passed

@@ -14,8 +14,12 @@ from mufakat_server.services.base.node.context import NodeContext
 from tests.chaos.checkers import Verdict
 from tests.chaos.soak.probe import memos
 
-#: `probe.Heap` describes the three parts in the middle. Their variation would hide a leak in the other two.
-STATE, LOGS, COPIES, MEMOS, REST = PARTS = ("state", "logs", "copies", "memos", "rest")
+#: `probe.Heap` describes the logs, the copies and the memos. Their variation would hide a leak in the other parts.
+#: `valid` has the copies of lines that the state still has. `copies` has the outdated ones, and the table itself.
+STATE, LOGS, VALID, COPIES, MEMOS, REST = PARTS = ("state", "logs", "valid", "copies", "memos", "rest")
+#: The state limits the valid copies, but their number follows the clients' choice of nodes for as long as a value
+#: stays in the cache. That is about a third of the checked cycles. The memos fill for hours.
+UNCHECKED = (VALID, MEMOS)
 #: Python's allocator serves the small objects, and `malloc` the others.
 SMALL_BYTES_MAX, MALLOC_HEADER_BYTES, ALIGNMENT_BYTES = 512, 8, 16
 #: These objects lead from any part to the whole program.
@@ -46,6 +50,7 @@ def take_census(context: NodeContext, roots: Iterable[object], foreign: Collecti
     for part, stack, skipped in (
         (STATE, [each.machine for each in replicas], _CODE),
         (LOGS, [each.core.log for each in replicas], _CODE),
+        (VALID, _valid_copies(context), _CODE),
         (COPIES, [context.services.cache.coherence._held], _CODE),
         (MEMOS, memos(), _CODE),
         (REST, [context, *roots], ()),
@@ -65,15 +70,24 @@ def take_census(context: NodeContext, roots: Iterable[object], foreign: Collecti
 
 
 def stops_growing(censuses: Sequence[Census], unit: str) -> Verdict:
-    """Checks the `objects` or the `bytes` of each type. The memos are exempt, because they fill for hours."""
+    """Checks the `objects` or the `bytes` of each type, except in the parts of `UNCHECKED`."""
     if len(censuses) < CYCLES_MIN:
         return Verdict(None, f"{unit}: this check needs {CYCLES_MIN} cycles")
     warm = [getattr(each, unit) for each in censuses[WARM_UP_CYCLES:]]
-    names = sorted({name for each in warm for name in each if not name.startswith(MEMOS)})
+    names = sorted({name for each in warm for name in each if not name.startswith(UNCHECKED)})
     growths = Counter({name: _growth([each[name] for each in warm]) for name in names})
     largest = ", ".join(f"{name} {growth:+,}" for name, growth in (+growths).most_common(TYPES_SHOWN)) or "none"
     text = f"{unit} of {len(names)} types; the largest growth: {largest} (limit: {GROWTH_MAX[unit]:+,})"
     return Verdict(max(growths.values()) <= GROWTH_MAX[unit], text)
+
+
+def _valid_copies(context: NodeContext) -> list[object]:
+    """Returns the local copies that have the version of the state's line, and their keys."""
+    coherence, found = context.services.cache.coherence, list[object]()
+    for key, copy in coherence._held._granted.items():
+        if (line := coherence.store.line(key)) is not None and line.version == copy.version:
+            found += key, copy
+    return found
 
 
 def _growth(counts: Sequence[int]) -> int:
