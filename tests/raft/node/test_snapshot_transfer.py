@@ -3,9 +3,11 @@
 import asyncio
 import re
 from unittest.mock import AsyncMock
+from zlib import crc32
 
 import pytest
 
+from mufakat_server.raft.admission.group_identity import restored_group_id
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot
 from mufakat_server.raft.core.types import Configuration, SnapshotMeta
 from mufakat_server.raft.messaging.peer_messages import SnapshotChunk, SnapshotChunkReply
@@ -14,6 +16,7 @@ from mufakat_server.raft.snapshots import transfer
 from mufakat_server.raft.transport.codec import decode_chunk_reply, encode_chunk_reply
 from tests.helpers import eventually
 from tests.raft.node.group import Group
+from tests.raft.storage.workloads import snapshot_file
 
 
 @pytest.fixture(autouse=True)
@@ -133,3 +136,20 @@ async def test_chunk_with_a_stale_term_is_answered_with_the_current_term(leader,
 
     assert isinstance(reply.reply, AppendEntriesReply)
     assert term == reply.reply.term
+
+
+@pytest.mark.parametrize("index", [1, 1_000], ids=["behind the follower", "ahead of it"])
+async def test_snapshot_of_another_group_changes_neither_the_term_nor_the_snapshots(group, leader, follower, index):
+    """The listener checks the sender before the first chunk, but an empty node can join a group after that."""
+    await leader.propose(b"first")
+    await eventually(lambda: follower.machine.commands)
+    term = follower.core.state.term
+    meta = SnapshotMeta(index, term + 9, 0, Configuration(("a", "b", "c"), group_id=restored_group_id(7)))
+    data, snapshot_id = snapshot_file(meta)
+    message = InstallSnapshot(leader.id, follower.id, meta.term, 1, meta)
+
+    reply = await follower.snapshotter.receive(SnapshotChunk(message, snapshot_id, len(data), 0, data, crc32(data)))
+
+    assert "the follower has joined another group" == reply.refusal
+    assert follower.core.state.term < meta.term
+    assert not [name for name in group.files[follower.id].contents if name.suffix == ".snapshot"]

@@ -13,8 +13,11 @@ from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import HardState, SnapshotMeta
 from mufakat_server.raft.storage import DiskFull, Storage
 from mufakat_server.raft.storage.disk_queue import DiskClosed, DiskQueue
+from mufakat_server.raft.storage.payloads import Payloads
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.raft.storage.builders import indexes, meta, recover, reopen, take_snapshot, write_of
+from tests.raft.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
+from tests.raft.storage.payload_workloads import payload
 from tests.raft.storage.workloads import snapshot_file
 
 EMPTY = Persist(None, ())
@@ -192,6 +195,21 @@ async def test_snapshot_takes_effect_after_the_earlier_writes() -> None:
     await queue.close()
 
     assert storage.calls == ["save 9", "mark 9 after 1", "compact 5", "close seal=True"]
+
+
+async def test_first_snapshot_deletes_the_payload_files_of_an_unknown_group() -> None:
+    """Later snapshots claim nothing, so they could use such a file."""
+    files, left = MemoryFiles(), payload(1, 20)
+    Payloads(files, MEMORY_DIRECTORY).add([left])
+    storage, _ = open_memory_storage(files)
+    driver = Driver(storage)
+    driver.submit(1, write_of(1, 9))
+    assert storage.payloads.find(left.key, left.ref)
+
+    await driver.queue.save_snapshot(meta(9), [b"state"])
+    await driver.queue.close()
+
+    assert not Payloads(files, MEMORY_DIRECTORY).find(left.key, left.ref)
 
 
 async def test_appends_continue_while_a_snapshot_is_written() -> None:
