@@ -108,7 +108,7 @@ def test_the_census_counts_the_objects_of_one_simulated_node():
 def test_the_census_tells_valid_local_copies_from_outdated_ones():
     async def write(url):
         async with mufakat.connect(url) as client:
-            for key in "abc":
+            for key in "abcd":
                 await client.cache().put(key, "value")
 
     with mufakat_world(1) as world:
@@ -119,7 +119,7 @@ def test_the_census_tells_valid_local_copies_from_outdated_ones():
             node.context.services.cache.coherence._held.put(key, LocalLine(version=1, size=1))
         census = census_of(world).objects
 
-    assert (census["valid LocalLine"], census["copies LocalLine"]) == (2, 2)
+    assert (census["valid LocalLine"], census["copies LocalLine"]) == (3, 2)
 
 
 @pytest.mark.parametrize(("name", "passed"), [("valid LocalLine", True), ("copies LocalLine", False)])
