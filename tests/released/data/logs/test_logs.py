@@ -29,6 +29,8 @@ LOGS = [
     ("8ea5b5b5", "version 14"),
     ("f60284f9", "rising"), ("f60284f9", "scripted"), ("f60284f9", "earliest"), ("f60284f9", "version 9"),
     ("f60284f9", "version 14"), ("f60284f9", "version 16"),
+    ("eca1a505", "rising"), ("eca1a505", "scripted"), ("eca1a505", "earliest"), ("eca1a505", "version 9"),
+    ("eca1a505", "version 14"), ("eca1a505", "version 16"), ("eca1a505", "version 18"),
 ]  # fmt: skip
 #: The cases that the logs must contain, keyed by the first release that had them. `outcomes` defines the names.
 OUTCOMES = {
@@ -46,6 +48,7 @@ OUTCOMES = {
     ("8ce8e026", "lock"): {"set_limits idempotency_key_reused"},
     ("8ea5b5b5", "lock"): {"acquire outdated_key"},
     ("f60284f9", "lock"): {"set_room ok", "acquire_many quota"},
+    ("eca1a505", "lock"): {"renew_many ok", "renew_many not_held"},
     ("a6f0564", "queue"): {
         "enq quota", "enq replayed", "deq replayed", "deq waiting", "pop item", "ack ok", "ack stale_receipt",
         "nack ok", "extend ok", "reject ok", "redrive moved", "purge purged", "delete deleted", "delete in_flight",
@@ -65,6 +68,10 @@ OUTCOMES = {
     },
     ("8ea5b5b5", "queue"): {"cancel outdated_key", "extend message_cancelled", "report_disk ok"},
     ("f60284f9", "queue"): {"set_room ok"},
+    ("eca1a505", "queue"): {
+        "deq_set messages", "deq_set waiting", "deq_set unknown_list", "deq_set replayed", "config_group ok",
+        "config_group quota", "config_group replayed", "nack bad_request", "reject bad_request",
+    },
     ("a6f0564", "cache"): {
         "put version_mismatch", "put lease_lost", "put replayed", "mput ok", "fill hit", "fill lease", "fill filling",
         "fill replayed", "fill quota", "incr not_an_integer", "incr out_of_range", "invalidate invalidated",
@@ -79,6 +86,7 @@ OUTCOMES = {
     },
     ("8ea5b5b5", "cache"): {"delete outdated_key", "renew_leases ok", "renew_leases replayed"},
     ("f60284f9", "cache"): {"set_room ok", "sharing ok", "used ok"},
+    ("eca1a505", "cache"): set(),
 }  # fmt: skip
 
 each_group = pytest.mark.parametrize("group", SERVICES)

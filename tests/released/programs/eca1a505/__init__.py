@@ -1,4 +1,4 @@
-"""Programs for 0.4.0. They use the features that were added after `f60284f9`."""
+"""Programs written against 0.4.0. They use the features that this release added."""
 
 #: The programs that need a real cluster share one cluster and run in this order.
 PROGRAMS = (
