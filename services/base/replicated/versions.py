@@ -21,7 +21,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 18
+KNOWN = 19
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -144,6 +144,12 @@ MAKING_ROOM_SINCE = 17
 # `Configure` from `concurrency` on.
 #: Queue: its first message moves a queue to the end of the order of queues, which decides the labels in metrics.
 USE_ORDER_SINCE = 18
+
+# Version 19.
+#: Queue: only a limit that a user has set drops dead letters. Too many of them stop the sends of their queue.
+DEAD_KEPT_SINCE = 19
+#: Cache: the default policy evicts only copies.
+COPIES_SINCE = 19
 
 
 class UnknownCommand(ValueError):
