@@ -16,6 +16,7 @@ from mufakat_server.services.queue.replicated.state import Queue
 from .addresses import arn_of
 from .errors import SHOWN_MAX, SqsError
 from .labels import LABEL_PREFIX, label_of
+from .protection import refusal_of
 from .redrive import check_allow_policy, policy_of, redrive_settings
 
 CREATED, MODIFIED = "CreatedTimestamp", "LastModifiedTimestamp"
@@ -35,7 +36,6 @@ CHOICES = {
     "DeduplicationScope": ("queue", "messageGroup"),
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
 }
-#: `Policy` and `KmsMasterKeyId` have no effect. Auth tokens control access, and messages are stored unencrypted.
 TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
 #: Size limit of an attribute's value. Most values are stored as labels, and labels make every Raft snapshot larger.
 TEXT_BYTES_MAX = 8_192
@@ -61,8 +61,7 @@ def number_of(queue: Queue, name: str) -> int:
 
 def attributes_of(queue: Queue) -> dict[str, str]:
     settings = queue.settings
-    has_key = label_of(queue, "KmsMasterKeyId") is not None
-    found = {name: str(number_of(queue, name)) for name in NUMBERS if has_key or not name.startswith("Kms")}
+    found = {name: str(number_of(queue, name)) for name in NUMBERS if not name.startswith("Kms")}
     found["VisibilityTimeout"] = str(settings.visibility_ms // 1_000)
     # A queue that was not created through SQS may have no TTL. Report the maximum in that case.
     longest_s = NUMBERS["MessageRetentionPeriod"][1]
@@ -74,6 +73,8 @@ def attributes_of(queue: Queue) -> dict[str, str]:
     if queue.name.endswith(FIFO):
         found |= {name: CHOICES[name][0] for name in FIFO_ONLY} | {"FifoQueue": "true"}
     kept = {name.removeprefix(LABEL_PREFIX): text for name, text in settings.labels if name.startswith(LABEL_PREFIX)}
+    # A queue of an earlier release may have stored a protection, which has never applied.
+    kept = {name: text for name, text in kept.items() if refusal_of(name, text) is None}
     return found | kept | {name: str(getter(queue)) for name, getter in READ_ONLY.items()}
 
 
@@ -87,14 +88,19 @@ def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[s
 
 
 def read_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
-    """Returns the attributes of a request, with booleans in lower case. Checks only their names and sizes."""
+    """Returns the attributes of a request, with booleans in lower case. Raises `SqsError` for an unknown name, a
+    long value, or a protection that the cluster lacks. `configure_of` checks the rest."""
     for name, text in attributes.items():
         if name not in WRITABLE:
             raise _unknown(name)
         if len(text.encode()) > TEXT_BYTES_MAX:
             raise _wrong_value(name, f"The value must not be longer than {TEXT_BYTES_MAX} bytes.")
     # Amazon's own Python examples send `str(True)`.
-    return {name: text.lower() if name in _BOOLEANS else text for name, text in attributes.items()}
+    found = {name: text.lower() if name in _BOOLEANS else text for name, text in attributes.items()}
+    for name, text in found.items():
+        if reason := refusal_of(name, text):
+            raise _wrong_value(name, reason)
+    return found
 
 
 def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, Queue], now_s: int) -> Configure:
@@ -120,7 +126,6 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
         else:
             labels[attribute] = _text(attribute, text)
     _check_throughput_limit(attributes, queues.get(name))
-    labels |= _other_encryption(attributes)
     marked = tuple((LABEL_PREFIX + label, text) for label, text in labels.items())
     return Configure(
         name,
@@ -190,20 +195,6 @@ def _check_throughput_limit(attributes: Mapping[str, str], queue: Queue | None) 
     if limit == "perMessageGroupId" and scope != "messageGroup":
         reason = "To set FifoThroughputLimit to perMessageGroupId, the DeduplicationScope must be messageGroup."
         raise _wrong_value("FifoThroughputLimit", reason)
-
-
-def _other_encryption(attributes: Mapping[str, str]) -> dict[str, None]:
-    """Returns the label to remove, if any: enabling KMS encryption disables SQS encryption, and vice versa."""
-    has_key, is_managed = bool(attributes.get("KmsMasterKeyId")), attributes.get("SqsManagedSseEnabled") == "true"
-    if has_key and is_managed:
-        raise SqsError(
-            "InvalidAttributeName",
-            "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS "
-            "SSE.",
-        )
-    if is_managed:
-        return {"KmsMasterKeyId": None}
-    return {"SqsManagedSseEnabled": None} if has_key else {}
 
 
 def _unknown(attribute: str) -> SqsError:

@@ -11,10 +11,10 @@ from mufakat_server.services.queue.replicated.state import Queue
 
 from . import shapes
 from .addresses import arn_of, queue_of_url
-from .attributes import TEXT_BYTES_MAX, configure_of
+from .attributes import TEXT_BYTES_MAX, attributes_of, configure_of
 from .call import SqsCall
 from .errors import SqsError, invalid_value, missing_parameter
-from .labels import label_of
+from .protection import statements_of
 from .queues import configure, read_queue
 from .redrive import policy_of
 
@@ -91,6 +91,5 @@ def _is_labelled(statement: Any, label: str) -> bool:
 def _stored_policy(queue: Queue) -> dict[str, Any]:
     """Returns the policy of a queue, or a new policy. `Statement` is always a list."""
     new: dict[str, Any] = {"Version": "2012-10-17", "Id": f"{arn_of(queue.name)}/SQSDefaultPolicy"}
-    policy = policy_of(label_of(queue, "Policy") or "") or new
-    statements = policy.get("Statement", [])
-    return {**policy, "Statement": statements if isinstance(statements, list) else [statements]}
+    policy = policy_of(attributes_of(queue).get("Policy", "")) or new
+    return {**policy, "Statement": statements_of(policy)}

@@ -203,12 +203,6 @@ ATTRIBUTES = [
         before=(("SetQueueAttributes", setting(FIFO, **GROUP_SCOPE)),), check=getting(FIFO)),
     Row("SetQueueAttributes", "scope removed from high throughput", setting(FIFO, DeduplicationScope="queue"),
         NEEDS_SCOPE, API_AND_TEXT, before=(("SetQueueAttributes", setting(FIFO, **GROUP_SCOPE, **PER_GROUP)),)),
-    Row("SetQueueAttributes", "both kinds of encryption", setting(KmsMasterKeyId="key", SqsManagedSseEnabled="true"),
-        Error("InvalidAttributeName", "You can use one type of server-side encryption (SSE) at one time. You can "
-              "either enable KMS SSE or SQS SSE."), RECORDED),
-    Row("SetQueueAttributes", "a key replaces managed encryption", setting(KmsMasterKeyId="key"),
-        has(KmsMasterKeyId="key", KmsDataKeyReusePeriodSeconds="300", SqsManagedSseEnabled="false"), RECORDED,
-        before=(("SetQueueAttributes", setting(SqsManagedSseEnabled="true")),), check=getting()),
     Row("SetQueueAttributes", "Policy is not JSON", setting(Policy="{"), wrong("Policy"), RECORDED),
     Row("SetQueueAttributes", "RedrivePolicy", WITH_DEAD[0][1], has(RedrivePolicy=redrive(maxReceiveCount=2)), API,
         check=getting()),
