@@ -350,7 +350,10 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
         version = self._checked(command.version, f"entry {context.index} begins")
         if version > self.version:
             self.leave_version0(context)
-            self.version = version
+            before, self.version = self.version, version
+            # A service has this method if a new version changes its state.
+            if on_raised := getattr(self.inner, "on_raised", None):
+                on_raised(before, version)
             context.events.append((RAISED_TOPIC, version))
         return {"ok": True, "version": self.version}
 

@@ -148,7 +148,8 @@ USE_ORDER_SINCE = 18
 # Version 19.
 #: Queue: only a limit that a user has set drops dead letters. Too many of them stop the sends of their queue.
 DEAD_KEPT_SINCE = 19
-#: Cache: the default policy evicts only copies.
+#: Cache: the default policy evicts only copies. `Put.is_copy`, `PutMany.copies` and
+#: `ConditionalWrite.copies` mark them.
 COPIES_SINCE = 19
 
 
