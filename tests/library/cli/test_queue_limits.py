@@ -67,6 +67,8 @@ def test_mistakes_are_usage_errors(queue):
         "set Q per_second=5/w": "is not a rate",
         "run --hold queue Q -- true": "--hold needs a --delay",
         "run --delay 5 Q -- true": "--delay needs --hold",
+        "nack 1": "`1` has no receipt",
+        "nack 1: --dead": "`1:` has no receipt",
         "nack 1 --hold group": "--hold needs a --delay",
         "nack 1 --hold group --dead": "--dead and --hold cannot be combined",
     }.items():

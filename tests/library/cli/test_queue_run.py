@@ -11,9 +11,11 @@ import msgspec
 import pytest
 
 import mufakat.sync
+from mufakat._working.run import DRAIN_SECONDS
+from mufakat_cli.output import seconds
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.library.adapters import MUFAKAT
-from tests.library.queue_tools import due_in_s
+from tests.library.queue_tools import due_in_s, has_stats
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
 
 pytestmark = pytest.mark.long
@@ -41,10 +43,7 @@ def test_a_command_is_run_for_each_message(node, key):
         assert (1, 1) == (stats["acknowledged_total"], stats["delayed"] + stats["ready"])
 
 
-@pytest.mark.parametrize(
-    "told", [signal.SIGTERM, signal.SIGHUP, pytest.param(signal.SIGINT, marks=pytest.mark.nightly)]
-)
-@pytest.mark.nightly_except("15")
+@pytest.mark.parametrize("told", [signal.SIGHUP, pytest.param(signal.SIGINT, marks=pytest.mark.nightly)])
 def test_signalled_worker_requeues_its_message(node, key, told):
     """The message is requeued immediately, and the children of the command are ended too."""
     with mufakat.sync.connect(node) as mk:
@@ -122,6 +121,21 @@ async def worker_of(node: str, *arguments: str) -> AsyncIterator[asyncio.subproc
         await process.wait()
 
 
+async def test_sigterm_lets_a_command_finish_by_default(node, other, key, tmp_path):
+    queue, go_on = other.queue(key), tmp_path / "go on"
+    await queue.send_many(["first", "second"])
+    async with worker_of(node, key, "--", "sh", "-c", f'cat; until [ -e "{go_on}" ]; do sleep 0.05; done') as worker:
+        assert b"first\n" == await worker.stdout.readline()
+
+        worker.terminate()
+
+        notice = f"The worker is stopping, and gives 1 command(s) up to {seconds(DRAIN_SECONDS)}.\n"
+        assert notice.encode() == await worker.stderr.readline()
+        go_on.touch()
+        assert 128 + signal.SIGTERM == await worker.wait()
+    assert await has_stats(queue, acknowledged_total=1, delivered_total=1, ready=1)
+
+
 async def test_commands_and_their_children_end_with_a_killed_worker(node, other, key):
     await other.queue(key).send_many(["a", "a"])
     async with worker_of(node, "--concurrency", "2", key, "--", "sh", "-c", "sleep 100 & cat; wait") as worker:
@@ -137,7 +151,7 @@ async def test_killed_guard_ends_only_its_own_command(node, other, key):
     queue = other.queue(key)
     await queue.configure(max_deliveries=1)
     script = 'read -r name; trap "echo $name stopped; exit" TERM; sleep 100 & echo $PPID; wait'
-    async with worker_of(node, "--concurrency", "2", key, "--", "sh", "-c", script) as worker:
+    async with worker_of(node, "--concurrency", "2", "--drain", "0", key, "--", "sh", "-c", script) as worker:
         await queue.send("first")
         guard_pid = int(await worker.stdout.readline())
         await queue.send("second")

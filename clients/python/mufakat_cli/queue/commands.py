@@ -39,6 +39,8 @@ WAIT_SECONDS_MAX = 3600.0
 DELAY_SECONDS_MAX = 366 * 86_400.0
 #: Maximum visibility timeout.
 VISIBILITY_SECONDS_MAX = 12 * 3600.0
+#: Default time for running commands after SIGTERM. It is that of the library, whose import would slow `--help`.
+DRAIN_SECONDS = 8
 #: What a nack can hold.
 HOLDS = ("group", "queue")
 #: Message state -> why a message in that state could not be cancelled.
@@ -284,7 +286,13 @@ class RunCommand(click.Command):
     help="Exit after this time without work, unless messages wait for their turn under a limit.",
 )
 @click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the queue's visibility and retry delays.")
-@click.option("--drain", type=Seconds(), help="After SIGTERM, give running commands this time to finish.")
+@click.option(
+    "--drain",
+    type=Seconds(),
+    default=DRAIN_SECONDS,
+    show_default=True,
+    help="After SIGTERM, give running commands this time to finish.",
+)
 @click.option("--hold", type=click.Choice(HOLDS), help="After exit code 75, deliver nothing of the group or queue.")
 @click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Duration of --hold.")
 @with_cluster
@@ -295,7 +303,7 @@ def run_command(
     prefix: str | None,
     concurrency: int,
     idle: float | None,
-    drain: float | None,
+    drain: float,
     hold: "Scope | None",
     delay: float | None,
     *,
@@ -374,8 +382,13 @@ def nack_command(
         other = "--hold" if hold else "--delay"
         raise click.UsageError(f"--dead and {other} cannot be combined: a dead letter is not redelivered.")
     _check_hold(hold, delay)
+    if "receipt" not in (delivery := _delivery(message)):
+        raise click.UsageError(
+            f"`{message}` has no receipt, so it could name the delivery to another consumer. "
+            "Give the ID:RECEIPT that `receive` printed."
+        )
     operation = "queue.reject" if is_dead else "queue.nack"
-    fields = {"delay": delay, "hold": hold, "reason": reason, **_delivery(message)}
+    fields = {"delay": delay, "hold": hold, "reason": reason, **delivery}
     response = ask_with_limits(
         cluster, operation, {name: value for name, value in fields.items() if value is not None}
     )
@@ -524,7 +537,7 @@ def _remarks(queue: dict[str, Any], sort: str | None) -> str:
 
 
 def _delivery(text: str) -> dict[str, Any]:
-    """Parses `ID:RECEIPT`. An id without a receipt refers to the current delivery."""
+    """Parses `ID:RECEIPT`. Only an ack accepts an id without a receipt, which refers to the current delivery."""
     message, _, receipt = text.partition(":")
     return {"msg_id": message, **({"receipt": receipt} if receipt else {})}
 

@@ -6,10 +6,10 @@
                           ├──the message was requeued──> SIGTERM
                           └──this process must exit──> SIGTERM, and the message is requeued immediately
 
-With `--drain`, SIGTERM first lets the commands finish. This process exits only after its commands have exited. If it
-is killed or suspended, the `guard` of each command stops that command. Each message is fetched with a separate
-request. The message is thus not tied to a connection, and is not requeued if the node that delivered it stops. No
-message is fetched in advance, so the commands start at the pace of the queue's delivery limits.
+SIGTERM first lets the commands finish. This process exits only after its commands have exited. If it is killed or
+suspended, the `guard` of each command stops that command. Each message is fetched with a separate request. The
+message is thus not tied to a connection, and is not requeued if the node that delivered it stops. No message is
+fetched in advance, so the commands start at the pace of the queue's delivery limits.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ class Worker:
         words: the command and its arguments.
         concurrency: maximum number of commands that run at the same time.
         idle_s: the worker exits after this time without work; None means never.
-        drain_s: the time that running commands get after SIGTERM. With None, they are stopped at once.
+        drain_s: the time that running commands get after SIGTERM.
         follows_queue: use the queue's visibility timeout and backoff instead of the library's defaults.
         hold: what waits, and for how long, when a command exits with `HOLD_CODE`.
     """
@@ -65,7 +65,7 @@ class Worker:
         words: Sequence[str],
         concurrency: int,
         idle_s: float | None,
-        drain_s: float | None,
+        drain_s: float,
         *,
         follows_queue: bool,
         hold: Hold | None = None,
@@ -111,7 +111,7 @@ class Worker:
                     self._jobs = Jobs(group)
                     self._receiving = group.create_task(self._receive(work, client))
                     await asyncio.wait({self._receiving})
-                    await self._drain(self._drain_s or 0.0)
+                    await self._drain()
                 if self._ended_by is None:
                     self._check_done()
         except ExceptionGroup as errors:
@@ -140,7 +140,7 @@ class Worker:
         assert task is not None, "a coroutine always runs in a task"
 
         def on_signal(number: signal.Signals) -> None:
-            drains = self._drain_s is not None and number == signal.SIGTERM and self._ended_by is None
+            drains = number == signal.SIGTERM and self._ended_by is None
             self._ended_by = self._ended_by or number
             (self._receiving if drains and self._receiving else task).cancel()
 
@@ -150,10 +150,11 @@ class Worker:
         while (message := await self._next(queue, client)) is not None:
             self._jobs.start(message, self._work(message, client), "work on").add_done_callback(self._on_worked)
 
-    async def _drain(self, drain_s: float) -> None:
+    async def _drain(self) -> None:
         if running := self._jobs.unfinished():
-            click.echo(f"The worker is stopping, and gives {running} command(s) up to {seconds(drain_s)}.", err=True)
-        if unfinished := await self._jobs.drain(drain_s):
+            limit = seconds(self._drain_s)
+            click.echo(f"The worker is stopping, and gives {running} command(s) up to {limit}.", err=True)
+        if unfinished := await self._jobs.drain(self._drain_s):
             click.echo(f"{unfinished} command(s) did not finish within --drain.", err=True)
 
     async def _next(self, queue: Queues, client: Client) -> Message[Any] | None:
