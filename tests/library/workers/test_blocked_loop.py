@@ -8,6 +8,7 @@ import mufakat.sync
 from mufakat._working import loop_watch
 from mufakat.messages import Consumer, Source
 from tests.helpers import eventually
+from tests.library.queue_tools import due_in_s
 from tests.library.scripted import STALE, concurrently, scripted
 
 pytestmark = pytest.mark.long
@@ -99,7 +100,8 @@ async def test_unread_messages_of_a_set_are_found_without_a_request_for_each_que
 
     def peeked(asked):
         consumers = {asked.body["queue"]: client.name, "foreign": "another worker"}
-        return {"messages": [{"msg_id": id, "consumer": name} for id, name in consumers.items()], "next": None}
+        rows = [{"msg_id": id, "receipt": f"of {id}", "consumer": name} for id, name in consumers.items()]
+        return {"messages": rows, "next": None}
 
     async with scripted(queue_list=listed, queue_peek=peeked) as (client, node):
         watch = loop_watch.LoopWatch(client)
@@ -113,3 +115,13 @@ async def test_unread_messages_of_a_set_are_found_without_a_request_for_each_que
         "c:1": 7,
         "n:7": None,
     }
+    assert sorted(node.values_of("queue.extend", "receipt")) == ["of c:1", "of n:7"]
+
+
+async def test_unread_message_is_extended_with_the_receipt_of_its_delivery(other, key):
+    await other.queue(key).send(1)
+    await other.ask("queue.deq", {"queue": key, "consumer": other.name, "visibility": 60})
+
+    await loop_watch.LoopWatch(other)._extend_unread(key, 600, set(), other.calls)
+
+    assert await due_in_s(other.queue(key), "in_flight") > 500

@@ -238,8 +238,12 @@ class LoopWatch:
         page: dict[str, Any] = {"queue": queue, "state": "in_flight", "limit": PEEKED_MAX}
         while True:
             answer = await calls.ask("queue.peek", page, changes=False)
-            ours = {each["msg_id"] for each in answer["messages"] if each.get("consumer") == self._client.name}
-            bodies = ({"msg_id": each, "visibility": visibility} for each in ours - known)
+            # A node of an older release shows no receipt, and needs none.
+            bodies = (
+                {"msg_id": each["msg_id"], "receipt": each.get("receipt"), "visibility": visibility}
+                for each in answer["messages"]
+                if each.get("consumer") == self._client.name and each["msg_id"] not in known
+            )
             await _in_batches(calls.ask("queue.extend", body, changes=False) for body in bodies)
             if not answer["next"]:
                 return
