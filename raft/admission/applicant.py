@@ -48,8 +48,9 @@ class JoinSettings:
     added: Mapping[NodeId, str] = field(default_factory=dict)
     #: If True, this node never creates a new group.
     joins: bool = False
-    #: `majority` or `all`: the founders that must be empty for a new group. `backup`: only a restore creates one.
-    bootstrap: str = "majority"
+    #: Who must reply `EMPTY` before a new group: `all` nodes, or a `majority` of the founders. With `backup`, only a
+    #: restore creates a group.
+    bootstrap: str = "all"
     #: If True, a new disk asks the leader to add it. A removed node with its old disk does not.
     joins_itself: bool = False
     #: A file that all nodes share, in which the leader lists the members that have data, or "".

@@ -23,8 +23,8 @@ RELEASE_TOO_OLD = (
 )
 WAITS_FOR_BACKUP = "no initial member has data, and MUFAKAT_BOOTSTRAP=backup waits for `mufakat restore FILE`"
 JOIN_FORBIDS = (
-    "no initial member has data, and MUFAKAT_JOIN forbids a new group. To create one, replace that "
-    "setting with MUFAKAT_BOOTSTRAP=all on the initial members. Otherwise run `mufakat restore FILE`"
+    "no initial member has data, and MUFAKAT_JOIN forbids a new group, because it overrides MUFAKAT_BOOTSTRAP. To "
+    "create one, remove MUFAKAT_JOIN from the initial members. Otherwise run `mufakat restore FILE`"
 )
 
 
@@ -41,8 +41,10 @@ def backup_needs(silent: Sequence[NodeId]) -> str:
 
 def all_needed(silent: Sequence[NodeId]) -> str:
     return (
-        "this node has no data, and a new group is formed only when all initial members reply that they "
-        f"have none (MUFAKAT_BOOTSTRAP=all); no reply from: {', '.join(silent)}"
+        f"this node has no data, and has no reply from: {', '.join(silent)}. A silent node may have the data, so "
+        "a new group needs the reply of every node (MUFAKAT_BOOTSTRAP=all). Start the silent nodes, with an empty "
+        "disk if theirs is lost. If they run, check their addresses and peer ports. If one no longer exists, remove "
+        "it from MUFAKAT_CLUSTER and MUFAKAT_ADDED_NODES, or lower the number of pods, and restart the waiting nodes"
     )
 
 

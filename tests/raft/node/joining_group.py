@@ -21,6 +21,7 @@ class AdmittingGroup(Group):
         self._admissions: dict[str, asyncio.Task] = {}
         #: Nodes that act as an earlier release, which has no group identities.
         self.earlier_version: set[str] = set()
+        self.bootstrap = "all"
 
     async def __aenter__(self) -> "AdmittingGroup":
         return self
@@ -30,7 +31,9 @@ class AdmittingGroup(Group):
         node = self.start(id, voters=() if joins else self.ids, must_be_admitted=True, **config)
         founders = {founder: f"{founder}:1" for founder in self.ids}
         admission = Joining(
-            JoinSettings(address=f"{id}:1", founders=founders, joins=joins, joins_itself=joins_itself),
+            JoinSettings(
+                address=f"{id}:1", founders=founders, joins=joins, joins_itself=joins_itself, bootstrap=self.bootstrap
+            ),
             group=node.group,
             core=node.core,
             condition=node.condition,

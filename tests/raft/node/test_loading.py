@@ -116,6 +116,7 @@ async def test_node_is_ready_only_after_applying_all_entries_committed_before_it
     """The initial configuration makes a late founding member a voter long before it can serve. After a restart it
     needs no admission, its own log does not show the group's commit index, and its lag is below `READY_LAG_MAX`."""
     async with SlowGroup(core={"append_entries_max": 10}) as group:
+        group.bootstrap = "majority"
         for id in ("a", "b"):
             group.run(id)
         leader = await group.leader()

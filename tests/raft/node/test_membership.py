@@ -42,21 +42,27 @@ def carries_entries(message: object) -> bool:
 # Creating a group
 
 
-async def test_new_group_starts_when_a_majority_is_running():
+@pytest.mark.parametrize(
+    ("bootstrap", "others", "reason"),
+    [("all", "bc", "no reply from: b, c."), ("majority", "b", "2 of a, b, c are running; running so far: 1")],
+)
+async def test_new_group_starts_when_enough_nodes_are_running(bootstrap, others, reason):
     """Until then no node campaigns or votes, because a single empty node cannot know whether it was wiped."""
     async with AdmittingGroup(leader_wait_ms=100, request_timeout_ms=200) as group:
+        group.bootstrap = bootstrap
         first = group.run("a")
-        await eventually(lambda: "2 of a, b, c are running; running so far: 1" in first.condition.admission_problem)
+        await eventually(lambda: reason in first.condition.admission_problem)
         assert not first.condition.admitted and not first.status().ready
         with pytest.raises(NotDone, match="1 of 3 nodes"):
             await first.propose(b"x")
         with pytest.raises(NoLeader):
             await first.read_index()
 
-        group.run("b")
+        for id in others:
+            group.run(id)
 
         await group.leader()
-        assert all(node.condition.admitted for node in group.nodes.values())
+        await eventually(lambda: all(node.condition.admitted for node in group.nodes.values()))
 
 
 # Wiped disks
@@ -97,6 +103,7 @@ async def test_wiped_majority_creates_no_new_group_while_a_survivor_responds(gro
 @pytest.mark.parametrize("joins", [False, True])
 async def test_admitted_node_without_entries_does_not_help_to_create_a_new_group(group, joins):
     """The node has forgotten its leader, but that leader still has all the data."""
+    group.bootstrap = "majority"
     for id in ("a", "b"):
         group.run(id)
     leader = await group.leader()
@@ -132,6 +139,7 @@ async def test_newly_elected_leader_defers_admission_instead_of_rejecting(leader
 
 async def test_no_new_group_is_created_while_a_node_of_fc3f489_has_data(group):
     """Two of three nodes have lost their disks and run this release. The third has all data and runs `fc3f489`."""
+    group.bootstrap = "majority"
     ask = group.network.ask
 
     async def ask_all(sender: str, to: str, request: JoinRequest) -> JoinReply | None:
@@ -275,6 +283,7 @@ async def test_add_is_rejected_if_the_address_differs_or_belongs_to_another_memb
     """A member would overwrite a different address with its own setting, and a shared address would misroute
     messages. Until a node is bound, its address is only in the settings."""
     addresses = {"a": "a:1", "b": "b:1", "c": "c:1"}
+    group.bootstrap = "majority"
     for id in ("a", "b"):
         group.run(id, addresses=addresses)
     leader = await group.leader()

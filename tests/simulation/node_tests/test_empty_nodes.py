@@ -82,7 +82,7 @@ def test_all_disks_are_empty(variable, value, reason):
 
 def test_empty_node_at_the_address_of_the_survivor_does_not_speak_for_it():
     """An outdated name of a pod can lead to another pod."""
-    with lock_world(bootstrap="all") as world:
+    with lock_world() as world:
         other = world.add_node()
         other.start()
         cluster = f"n1={world.address('n1')},n2={world.address('n2')},n3={world.address(other.name)}"
@@ -93,12 +93,12 @@ def test_empty_node_at_the_address_of_the_survivor_does_not_speak_for_it():
         wipe(world, "n1", "n2")
         world.sleep(5)
 
-        assert replica(world, "n1").condition.admission_problem.endswith("no reply from: n3")
+        assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_each_disk_is_lost_in_turn_and_replaced_without_a_command(seed):
-    with lock_world(seed, bootstrap="all", replace_empty="true") as world:
+    with lock_world(seed, replace_empty="true") as world:
         wait_bound(world)
         token = acquire(world, "n1")["token"]
 
@@ -158,7 +158,7 @@ def test_second_node_with_a_members_id_does_not_replace_it(is_running):
 @pytest.mark.parametrize("restarts", [False, True])
 def test_admitted_nodes_without_entries_do_not_elect_each_other(restarts, monkeypatch):
     """n1 and n2 are a majority of the initial members, and the real group has failed before they got any entry."""
-    with lock_world(bootstrap="all") as world:
+    with lock_world() as world:
         for _ in range(2):
             added = world.add_node()
             added.variables["MUFAKAT_JOIN_AS"] = world.address(added.name)
@@ -198,7 +198,7 @@ def test_admitted_nodes_without_entries_do_not_elect_each_other(restarts, monkey
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_founders_that_restart_before_the_first_election_still_create_the_group(nodes):
-    with lock_world(nodes=nodes, bootstrap="all") as world:
+    with lock_world(nodes=nodes) as world:
         wipe(world, *world.nodes)
         founders = world.nodes.values()
         world.until(lambda: all(each.is_serving for each in founders), 5, "they run")
@@ -216,7 +216,7 @@ def test_founders_that_restart_before_the_first_election_still_create_the_group(
 
 
 def test_founder_that_lost_power_before_its_first_write_votes_without_a_leader():
-    with lock_world(bootstrap="all") as world:
+    with lock_world() as world:
         for node in world.nodes.values():
             node.lose_disk()
         n1, n2, n3 = world.nodes.values()
@@ -238,7 +238,7 @@ def test_founder_that_lost_power_before_its_first_write_votes_without_a_leader()
 
 
 def test_added_member_with_data_prevents_a_new_group():
-    with lock_world(bootstrap="all") as world:
+    with lock_world() as world:
         added = world.add_node()
         added.variables["MUFAKAT_JOIN_AS"] = world.address("n4")
         added.start()
@@ -278,7 +278,7 @@ def test_new_group_never_overwrites_the_survivor(old_has_identity, new_has_ident
             wipe(world, *names)
             wait_ready(world, *names)
 
-    with lock_world() as world:
+    with lock_world(bootstrap="majority") as world:
         world.nodes["n3"].lose_disk()
         create(("n1", "n2"), old_has_identity)
         acquire(world, "n2")
@@ -297,9 +297,10 @@ def test_new_group_never_overwrites_the_survivor(old_has_identity, new_has_ident
             assert "To keep the data of n2, stop all nodes" in replica(world, "n2").status().not_ready_reason
 
 
+@pytest.mark.parametrize("bootstrap", ["all", "majority"])
 @pytest.mark.parametrize("is_stored", [False, True])
-def test_founders_agree_on_one_identity_if_the_first_leader_crashes(is_stored):
-    with lock_world() as world:
+def test_founders_agree_on_one_identity_if_the_first_leader_crashes(is_stored, bootstrap):
+    with lock_world(bootstrap=bootstrap) as world:
         wipe(world, *world.nodes)
         world.loop.run_while(lambda: world.leader("lock") is None, world.loop.now_us + 10_000_000)
         first = world.leader("lock")
@@ -319,7 +320,7 @@ def test_founders_agree_on_one_identity_if_the_first_leader_crashes(is_stored):
 @pytest.mark.parametrize(("wiped", "survivors"), [("n1 n2", "n3"), ("n1 n2 n3", "n4 n5")])
 def test_evidence_of_the_group_outlasts_the_survivors_and_a_restart(wiped, survivors):
     wiped, survivors = wiped.split(), survivors.split()
-    with lock_world(nodes=len(wiped + survivors)) as world:
+    with lock_world(nodes=len(wiped + survivors), bootstrap="majority") as world:
         wipe(world, *wiped)
         world.sleep(2)
         for node in world.nodes.values():
@@ -336,7 +337,7 @@ def test_evidence_of_the_group_outlasts_the_survivors_and_a_restart(wiped, survi
 
 
 def test_two_lost_disks_of_five_are_both_replaced():
-    with lock_world(nodes=5, bootstrap="all", replace_empty="true") as world:
+    with lock_world(nodes=5, replace_empty="true") as world:
         acquire(world, "n1")
 
         wipe(world, "n2", "n4")
