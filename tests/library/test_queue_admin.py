@@ -116,13 +116,13 @@ def test_move_command_warns_if_it_moves_nothing(cli, two_dead, ready):
     assert (result.exit_code, "has no ready messages" in result.stderr) == (0, not ready)
 
 
-def test_redrive_command_says_what_remains(cli, two_dead):
+def test_partial_redrive_fails_and_says_what_remains(cli, two_dead):
     two_dead.configure(max_messages=1)
 
     result = cli("queue", "redrive", two_dead.name)
 
-    assert (result.exit_code, result.stdout) == (0, "1\n")
-    assert "is full (max_messages). Dead letters left: 1." in result.stderr
+    assert (result.exit_code, result.stdout) == (3, "")
+    assert f"Requeued: 1. `{two_dead.name}` is full (max_messages). Dead letters left: 1." in result.stderr
 
 
 @pytest.mark.long

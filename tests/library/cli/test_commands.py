@@ -96,6 +96,7 @@ SESSIONS = {
         queue peek K --state in_flight -> ID.* CONSUMER .*\n.*127\.0\.0\.1 via node\d +letter
         queue nack {message} --dead ->
         queue peek K --state dead   -> (?s).*letter
+        queue redrive K 999999999   -> 5! ^Requeued: 0. IDs that are no dead letters of `K`: 1\.
         queue redrive K             -> 1
         queue receive K --ack       -> letter
     """,
@@ -153,7 +154,7 @@ SESSIONS = {
         queue send K x --header a   -> 2! not NAME=TEXT
         queue receive K --max 3     -> (?P<a>\S+) a\n(?P<sent>\S+) c
         queue set K retry_delay=60 max_deliveries=1 ->
-        queue set K max_bytes=null  -> 0! changes nothing
+        queue set K max_bytes=null  -> 2! would not change
         queue set K retry_delay     -> 2! not SETTING=VALUE
         queue nack {a} --reason late ->
         queue peek K --state dead   -> (?s)ID.* WHY +VALUE\n.* late +a

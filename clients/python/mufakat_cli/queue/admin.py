@@ -50,6 +50,8 @@ def set_command(
         if not equals or name in ("", "queue"):
             raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
         changes[name] = _decoded(name, value)
+        if changes[name] is None:
+            raise click.UsageError(f"`{each}` would not change the setting. Give a value, or omit the setting.")
     if group is not None and changes.setdefault("group", group) != group:
         raise click.UsageError("--group and `group=` name different message groups.")
     _note_new(cluster, queue)
@@ -64,8 +66,6 @@ def set_command(
     response = _configure(cluster, queue, changes)
     if "removes" in response:
         warn(_removals(response))
-    if unchanged := [name for name, value in changes.items() if value is None]:
-        warn(f"null changes nothing, so these settings keep their values: {', '.join(unchanged)}.")
     cluster.print_response(response, lambda: None)
 
 
@@ -103,13 +103,18 @@ def _removals(response: Mapping[str, Any]) -> str:
 def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
     """Requeue the dead letters of QUEUE.
 
-    Without IDs, requeues all dead letters that fit into the queue. Prints how many were requeued. If authentication
-    is on, this requires the role `admin`.
+    Without IDs, requeues all dead letters. Prints how many were requeued. The exit code is 3 if the queue became full
+    first, and 5 if an ID is no dead letter of QUEUE. If authentication is on, this requires the role `admin`.
     """
     stats_of(cluster, queue)
     response = _sweep(cluster, "queue.redrive", queue=queue, msg_ids=ids or None)
+    moved = f"Requeued: {response['moved']}."
     if "limit" in response:
-        warn(f"`{queue}` is full ({response['limit']}). Dead letters left: {response['dead']}. Redrive them later.")
+        left = f"Dead letters left: {response['dead']}. Repeat the command when the queue has room."
+        raise Conflict(f"{moved} `{queue}` is full ({response['limit']}). {left}", response)
+    if (missing := len({*ids}) - response["moved"]) > 0:
+        listing = suggest("queue", "peek", queue, "--state", "dead")
+        raise NotFound(f"{moved} IDs that are no dead letters of `{queue}`: {missing}. See {listing}.", response)
     cluster.print_response(response, lambda: click.echo(response["moved"]))
 
 
