@@ -8,6 +8,7 @@ from .commands import ServiceCommands
 from .connection import Cluster, with_cluster_and_json
 from .databases import ESCAPE, escaped, name_in, readable
 from .errors import NotFound
+from .listings import Cells, limit_option, print_pages
 from .output import NONE, in_bytes, note, print_json, print_table, print_value, seconds, visible
 from .values import HELP, Seconds, value_of
 
@@ -152,19 +153,20 @@ def line_command(cluster: Cluster, key: str, db: int | None) -> None:
     response = cluster.read("cache.line", key=name_in(db, key))
     if not response["ok"]:
         raise NotFound(f"There is no value for `{key}`.", response)
-    cluster.print_response(response, lambda: _print_lines([response]))
+    cluster.print_response(response, lambda: print_table(*_Columns().cells_of([response])))
 
 
 @command.command("lines")
 @click.option("--prefix", default="", help="Only keys with this prefix.")
 @_DB_OF_PREFIX
 @click.option("--after", metavar="KEY", help="Start after this key.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@limit_option()
 @with_cluster_and_json
-def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | None, limit: int) -> None:
+def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | None, limit: int | None) -> None:
     """List keys and the nodes that cache them (see `line`).
 
     The column DB appears if a key is binary or not in Redis database 0. To use such a key, pass its DB as --db.
+    If DB or TYPE first appears far down in a long list, the headings are repeated there.
     """
     if after and after.startswith(visible(ESCAPE)):
         # Some stored keys begin with the control character `ESCAPE`, which listings print as text. Restore it.
@@ -172,8 +174,8 @@ def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | No
     elif after and db is not None:
         after = escaped(db, after)
     prefix = prefix if db is None else escaped(db, prefix)
-    response = cluster.read_pages("cache.lines", "lines", limit, prefix=prefix, after=after)
-    cluster.print_response(response, lambda: _print_lines(response["lines"]))
+    pages, columns = cluster.pages("cache.lines", "lines", limit, prefix=prefix, after=after), _Columns()
+    response = print_pages(cluster, pages, "lines", lambda page: columns.cells_of(page["lines"]))
     # Older releases send no `sharers`.
     if response.get("sharers") and not cluster.is_json:
         note(f"Busy nodes that share every line: {', '.join(response['sharers'])}")
@@ -212,24 +214,32 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str, db: int | None
     cluster.run(watch)
 
 
-def _print_lines(lines: list[dict[str, Any]]) -> None:
-    nodes = sorted({node for line in lines for node in line["states"]})
-    # Show the columns DB and TYPE only if needed, because existing scripts may expect the table without them.
-    has_db = any(line["key"].startswith(ESCAPE) for line in lines)
-    has_type = any(line.get("type", "string") != "string" for line in lines)
-    rows = [
-        (
-            key,
-            *[NONE if database is None else database] * has_db,
-            *[line.get("type", "string")] * has_type,
-            *(line["states"].get(node, NONE) for node in nodes),
-            line["version"],
-            in_bytes(line["bytes"]),
-            seconds(line["expires_in_s"]),
-            " ".join(line["tags"]),
-        )
-        for line in lines
-        for key, database in [readable(line["key"])]
-    ]
-    optional = ["DB"] * has_db + ["TYPE"] * has_type
-    print_table(("KEY", *optional, *nodes, "VERSION", "SIZE", "TIME LEFT", "TAGS"), rows)
+class _Columns:
+    """The columns of a table of lines. A later page can add columns, but removes none."""
+
+    def __init__(self) -> None:
+        self._nodes: set[str] = set()
+        # Show the columns DB and TYPE only if needed, because existing scripts may expect the table without them.
+        self._has_db = self._has_type = False
+
+    def cells_of(self, lines: list[dict[str, Any]]) -> Cells:
+        self._nodes.update(node for line in lines for node in line["states"])
+        self._has_db |= any(line["key"].startswith(ESCAPE) for line in lines)
+        self._has_type |= any(line.get("type", "string") != "string" for line in lines)
+        nodes = sorted(self._nodes)
+        rows = [
+            (
+                key,
+                *[NONE if database is None else database] * self._has_db,
+                *[line.get("type", "string")] * self._has_type,
+                *(line["states"].get(node, NONE) for node in nodes),
+                line["version"],
+                in_bytes(line["bytes"]),
+                seconds(line["expires_in_s"]),
+                " ".join(line["tags"]),
+            )
+            for line in lines
+            for key, database in [readable(line["key"])]
+        ]
+        optional = ["DB"] * self._has_db + ["TYPE"] * self._has_type
+        return ("KEY", *optional, *nodes, "VERSION", "SIZE", "TIME LEFT", "TAGS"), rows

@@ -8,7 +8,7 @@ that can serve them.
 import functools
 import os
 import shlex
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -202,20 +202,22 @@ class Cluster:
         """Like `ask`, for a read-only operation."""
         return self.ask(operation, changes=False, **fields)
 
-    def read_pages(
-        self, operation: str, rows: str, limit: int, *, page_max: int | None = None, **fields: Any
-    ) -> dict[str, Any]:
-        """Merges pages into one response with up to `limit` items. `rows` names the field that holds the items."""
-        found: list[Any] = []
-        after = fields.pop("after", None)
+    def pages(
+        self, operation: str, rows: str, limit: int | None, *, page_max: int | None = None, **fields: Any
+    ) -> Iterator[dict[str, Any]]:
+        """Yields pages with up to `limit` items in total, or with all. `rows` names the field of the items."""
+        after, page_max = fields.pop("after", None), page_max or PAGE_MAX
         while True:
-            count = min(limit - len(found), page_max or PAGE_MAX)
-            response = self.read(operation, limit=count, after=after, **fields)
-            found += response[rows]
+            response = self.read(operation, limit=min(limit or page_max, page_max), after=after, **fields)
             # Older releases return some lists in a single page, without `next`.
-            after = response.get("next")
-            if after is None or len(found) >= limit:
-                return {**response, rows: found, "next": after}
+            after = response.setdefault("next", None)
+            yield response
+            if after is None or (limit is not None and (limit := limit - len(response[rows])) <= 0):
+                return
+
+    def read_pages(self, operation: str, rows: str, limit: int | None, **fields: Any) -> dict[str, Any]:
+        """Merges the result of `pages` into one response."""
+        return merged(self.pages(operation, rows, limit, **fields), rows)
 
     def print_response(self, response: Mapping[str, Any], print_text: Callable[[], object]) -> None:
         """With `--json`, prints the response. Otherwise calls `print_text` and mentions the next page, if any."""
@@ -225,6 +227,12 @@ class Cluster:
         print_text()
         if response.get("next") is not None:
             note(f"More rows are available: --after {shlex.quote(visible(str(response['next'])))}")
+
+
+def merged(pages: Iterable[Mapping[str, Any]], *fields: str) -> dict[str, Any]:
+    """Returns the last page, with the items that all pages have in `fields`."""
+    found = [*pages]
+    return {**found[-1], **{name: [item for page in found for item in page[name]] for name in fields}}
 
 
 def with_cluster(command: Callable[..., None]) -> Callable[..., None]:

@@ -111,11 +111,14 @@ def table(headings: Sequence[str], rows: Iterable[Sequence[object]]) -> "Table":
     cells = [*rows]
     made = Table(box=None, pad_edge=False, header_style="bold", padding=(0, 2, 0, 0))
     for heading, column in zip(headings, zip(*cells, strict=True) if cells else [()] * len(headings), strict=True):
-        is_number = bool(column) and all(isinstance(each, int) or each == NONE for each in column)
-        made.add_column(heading, justify="right" if is_number else "left", overflow="fold")
+        made.add_column(heading, justify="right" if are_numbers(column) else "left", overflow="fold")
     for row in cells:
         made.add_row(*(each if isinstance(each, Text) else visible(str(each)) for each in row))
     return made
+
+
+def are_numbers(column: Sequence[object]) -> bool:
+    return bool(column) and all(isinstance(each, int) or each == NONE for each in column)
 
 
 def print_table(headings: Sequence[str], rows: Iterable[Sequence[object]]) -> None:

@@ -21,8 +21,9 @@ import click
 
 from ..advice import suggest
 from ..commands import ServiceCommands
-from ..connection import PAGE_MAX, Cluster, with_cluster, with_cluster_and_json
+from ..connection import Cluster, merged, with_cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NoCluster, NotFound
+from ..listings import Cells, Page, limit_option, print_pages
 from ..output import NONE, draw, note, print_table, seconds, visible
 from ..values import Seconds, command_of
 from .acquiring import acquire_and_print
@@ -186,6 +187,8 @@ def status_command(cluster: Cluster, key: str) -> None:
             for each in response["waiters"]
         ]
         print_table(("", "OWNER", "MODE", "TOKEN", "TIME LEFT", "NODE"), rows)
+        if (hidden := response.get("holder_count", 0) + response.get("queue_length", 0) - len(rows)) > 0:
+            click.echo(f"Holders and waiters that are not shown: {hidden}.")
         for each in response["holders"]:
             if "value" in each:
                 click.echo(visible(f"Value of {each['owner']}: {each['value']}"))
@@ -222,39 +225,42 @@ def _print_holders(holders: list[dict[str, Any]]) -> None:
 @click.option("--contains", metavar="TEXT", help="Only keys that contain this text.")
 @click.option("--sort", type=click.Choice(("waiting",)), help="Only locks with waiters, most waiters first.")
 @click.option("--after", metavar="KEY", help="Start after this key.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@limit_option()
 @with_cluster_and_json
-def list_command(cluster: Cluster, limit: int, **filters: Any) -> None:
+def list_command(cluster: Cluster, limit: int | None, **filters: Any) -> None:
     """List the locks that are held."""
-    response = cluster.read_pages("lock.list", "locks", limit, **filters)
 
-    def show() -> None:
+    def cells_of(page: Page) -> Cells:
         rows = []
-        for lock in response["locks"]:
+        for lock in page["locks"]:
             first = lock["holders"][0]
             more = f" and {lock['holder_count'] - 1} more" if lock["holder_count"] > 1 else ""
             left = seconds(first["expires_in_s"])
             rows.append(
                 (lock["key"], first["owner"] + more, _mode(first), first["token"], left, lock["queue_length"])
             )
-        print_table(("KEY", "OWNER", "MODE", "TOKEN", "TIME LEFT", "WAITING"), rows)
+        return ("KEY", "OWNER", "MODE", "TOKEN", "TIME LEFT", "WAITING"), rows
 
-    cluster.print_response(response, show)
+    print_pages(cluster, cluster.pages("lock.list", "locks", limit, **filters), "locks", cells_of)
 
 
 @command.command("graph")
 @click.argument("key", required=False)
 @click.option("--owner", metavar="NAME", help="Only the locks related to this owner.")
 @click.option("--after", metavar="KEY", help="Start after this key.")
-@click.option("--limit", type=click.IntRange(1, PAGE_MAX), default=100, show_default=True, help="Maximum locks.")
+@limit_option(what="holders and waiters")
 @with_cluster_and_json
-def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: str | None, limit: int) -> None:
+def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: str | None, limit: int | None) -> None:
     """Show which owners block which other owners.
 
     Shows all locks, or only those related to the lock KEY or to --owner. Requests that were recently rejected
     because they would have caused a deadlock are listed below.
     """
-    response = cluster.read("lock.graph", key=key, client_id=owner, after=after, limit=limit)
+    # A tree can span several pages, so nothing is printed before the last one.
+    pages = [*cluster.pages("lock.graph", "edges", limit, key=key, client_id=owner, after=after)]
+    response = merged(pages, "nodes", "edges")
+    response["nodes"] = [*{(each["kind"], each["name"]): each for each in response["nodes"]}.values()]
+    response["left_out"] = any(page.get("left_out") for page in pages)
 
     def show() -> None:
         trees = WaitGraph(response["edges"]).trees()
@@ -262,6 +268,8 @@ def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: s
             draw(*trees)
         else:
             click.echo("No client is waiting for a lock.")
+        if response["left_out"]:
+            click.echo("Some related locks or owners are not shown. Give one of them as KEY or --owner.")
         for each in response["deadlocks"]:
             click.echo(visible(f"Deadlock: {deadlock(each)}"))
 

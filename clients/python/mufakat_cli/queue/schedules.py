@@ -7,7 +7,8 @@ import click
 from ..advice import suggest
 from ..connection import Cluster, with_cluster_and_json
 from ..errors import NotFound
-from ..output import NONE, print_table, seconds
+from ..listings import Cells, Page, limit_option, print_pages
+from ..output import NONE, seconds
 from ..values import HELP, Seconds, value_of
 
 #: Maximum number of schedules in one request.
@@ -61,15 +62,15 @@ def unschedule_command(cluster: Cluster, name: str) -> None:
 @click.option("--prefix", default="", help="Only names with this prefix.")
 @click.option("--failing", is_flag=True, help="Only schedules whose last run was missed, refused or skipped.")
 @click.option("--after", metavar="NAME", help="Start after this name.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@limit_option()
 @with_cluster_and_json
-def schedules_command(cluster: Cluster, limit: int, *, failing: bool, **filters: Any) -> None:
+def schedules_command(cluster: Cluster, limit: int | None, *, failing: bool, **filters: Any) -> None:
     """List the schedules, with their next due time and the outcome of their last run."""
     # Older releases reject the field, so it is sent only if it is true.
     filters["failing"] = failing or None
-    response = cluster.read_pages("queue.schedules", "schedules", limit, page_max=PAGE_MAX, **filters)
+    pages = cluster.pages("queue.schedules", "schedules", limit, page_max=PAGE_MAX, **filters)
 
-    def show() -> None:
+    def cells_of(page: Page) -> Cells:
         rows = [
             (
                 each["name"],
@@ -79,11 +80,11 @@ def schedules_command(cluster: Cluster, limit: int, *, failing: bool, **filters:
                 each["last_due"] or NONE,
                 _outcome(each),
             )
-            for each in response["schedules"]
+            for each in page["schedules"]
         ]
-        print_table(("NAME", "QUEUE", "WHEN", "NEXT", "LAST", "OUTCOME"), rows)
+        return ("NAME", "QUEUE", "WHEN", "NEXT", "LAST", "OUTCOME"), rows
 
-    cluster.print_response(response, show)
+    print_pages(cluster, pages, "schedules", cells_of)
 
 
 def _outcome(schedule: dict[str, Any]) -> str:
