@@ -79,16 +79,23 @@ class Settings:
         parse_address,
     )
     bootstrap: str = _setting(
-        "majority",
-        "When empty nodes create a new group. majority: if most nodes of MUFAKAT_CLUSTER are empty, and the others "
-        "do not reply. all: only if all of them are empty. backup: never; they wait for `mufakat restore`.",
+        "all",
+        "When empty nodes create a new group. all: if all nodes of MUFAKAT_CLUSTER and MUFAKAT_ADDED_NODES reply "
+        "that they are empty. majority: if most nodes of MUFAKAT_CLUSTER do, although a silent one may have data. "
+        "backup: never; they wait for `mufakat restore`.",
         parse_choice("majority", "all", "backup"),
     )
     added_nodes: Mapping[str, Address] = _setting(
         {},
-        "Nodes that may have been added to the initial members: node4=host:port,... No new group is created while "
-        "one of them replies that it has data.",
+        "Nodes that were added to the initial members: node4=host:port,... A new group is created only when they "
+        "also reply that they are empty.",
         parse_cluster,
+    )
+    node_count: int = _setting(
+        0,
+        "Set by the Kubernetes manifests to the number of pods. Nodes of MUFAKAT_ADDED_NODES beyond this total need "
+        "not reply, but their data still prevents a new group. 0: all listed nodes must reply.",
+        bounds=(0, 1_000),
     )
     replace_empty: bool = _setting(
         False,

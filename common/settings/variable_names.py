@@ -40,7 +40,14 @@ COMMAND_VARIABLES = frozenset(
 #: an older release, which would reject the plain names as unknown.
 COMPOSE_NAMES = {
     f"MUFAKAT_{name}": f"_MUFAKAT_{name}"
-    for name in ("SITE_INTERNAL", "CLUSTER_ID_FILE", "ALLOW_PARTITIONS", "ADDED_NODES", "CLUSTER_SECRET_ACCEPTED")
+    for name in (
+        "SITE_INTERNAL",
+        "CLUSTER_ID_FILE",
+        "ALLOW_PARTITIONS",
+        "ADDED_NODES",
+        "NODE_COUNT",
+        "CLUSTER_SECRET_ACCEPTED",
+    )
 }
 
 #: The host address of the client ports of a cluster on one host. Only `mufakat up` and the single-host compose files

@@ -48,6 +48,7 @@ OWN_VARIABLES = frozenset(
         "MUFAKAT_JOIN",
         "MUFAKAT_JOIN_AS",
         "MUFAKAT_ADDED_NODES",
+        "MUFAKAT_NODE_COUNT",
         "MUFAKAT_LOG_FILE",
         "MUFAKAT_AUDIT_FILE",
     }
