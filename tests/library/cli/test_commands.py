@@ -179,7 +179,7 @@ SESSIONS = {
         queue purge K --yes         -> 5! no queue `K`
         queue redrive K             -> 5! no queue `K`
         queue receive K             -> 5! no queue `K`
-        queue stats K               -> 0! no queue `K`
+        queue stats K               -> 5! no queue `K`
         queue resume K              -> 0! `K` is new
         queue pause K-2             -> 0! `K-2` is new
     """,

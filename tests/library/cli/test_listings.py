@@ -22,6 +22,9 @@ LISTS = {
     f"cache lines --prefix {NAME}": ("lines", 100),
     f"lock list --prefix {NAME}": ("locks", 100),
     f"queue schedules --prefix {NAME}": ("schedules", 100),
+    f"queue list --prefix {NAME}-": ("queues", 100),
+    f"queue peek {NAME}": ("messages", 10),
+    f"queue exceptions {NAME}": ("exceptions", 100),
 }
 
 

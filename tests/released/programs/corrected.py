@@ -11,6 +11,7 @@ _SUPPORTED = "The command was refused, because the cache had only strings in one
 _LARGER = "A value of 1.2 MB was rejected, and is now stored. MUFAKAT_VALUE_BYTES_MAX still sets a lower limit."
 _HELP_ONLY = "The help now shows the default that nodes use. With only a maximum set, the minimum is still 400."
 _FOLLOWS = "An unset `max_bytes` now follows the disk limit of the group, which is higher."
+_CUT = "A pipe got the first rows of a list, with no sign of the others. It now gets all, and a terminal as before."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
@@ -46,6 +47,19 @@ CORRECTED: dict[str, str] = {
     "a6f0564.operator: mufakat backup $folder/none.backup: .code was 2, and is 0": (
         "A backup without `--group` was a usage error. It now contains all groups."
     ),
+    "a6f0564.commands: mufakat queue redrive mail 999: .code was 0, and is 5": (
+        "A redrive succeeded although it had not requeued the message."
+    ),
+    **{
+        f"{release}: .{command}.--limit was": _CUT
+        for first, commands in (
+            ("a6f0564", ("lock graph", "lock list", "queue list", "queue peek", "cache lines")),
+            ("34a1b20", ("queue schedules",)),
+            ("eca1a505", ("queue exceptions",)),
+        )
+        for release in since(first, through="eca1a505")
+        for command in commands
+    },
     "fc3f489: .up.--topology": _REMEMBERED,
     "fc3f489: .up.--port-offset": _REMEMBERED,
     "fc3f489: .restore.--topology": _REMEMBERED,

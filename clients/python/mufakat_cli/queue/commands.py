@@ -7,7 +7,7 @@ that was redelivered to another consumer.
 import os
 import shutil
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
@@ -18,6 +18,7 @@ from ..advice import suggest
 from ..commands import ServiceCommands
 from ..connection import Cluster, with_cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NotFound
+from ..listings import Cells, Page, limit_option, print_pages
 from ..output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible, warn
 from ..values import HELP, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 from .admin import ADMINISTRATION, STATES, absent, stats_of
@@ -419,28 +420,31 @@ def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
 @click.option("--contains", metavar="TEXT", help="Only messages whose value contains this text.")
 @click.option("--id", "msg_id", metavar="ID", help="Only this message, in any state.")
 @click.option("--after", metavar="CURSOR", help="Continue a previous listing.")
-@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Maximum number of rows.")
+@limit_option(on_terminal=10)
 @with_cluster_and_json
-def peek_command(cluster: Cluster, msg_id: str | None, limit: int, **filters: Any) -> None:
+def peek_command(cluster: Cluster, msg_id: str | None, limit: int | None, **filters: Any) -> None:
     """Show messages of QUEUE without receiving them."""
-    response = cluster.read_pages("queue.peek", "messages", limit, page_max=PEEK_MAX, msg_id=msg_id, **filters)
-    if msg_id and not response["messages"]:
-        raise NotFound(f"There is no message {msg_id}.")
 
-    def show() -> None:
+    def pages() -> Iterator[Page]:
+        for page in cluster.pages("queue.peek", "messages", limit, page_max=PEEK_MAX, msg_id=msg_id, **filters):
+            if msg_id and not page["messages"]:
+                raise NotFound(f"There is no message {msg_id}.")
+            yield page
+
+    def cells_of(page: Page) -> Cells:
         headings = ["ID", "AGE", "DELIVERIES", "PRIORITY", "VALUE"]
         rows = [
             [each["msg_id"], seconds(each["age_s"]), each["deliveries"], each["priority"], as_text(each["payload"])]
-            for each in response["messages"]
+            for each in page["messages"]
         ]
-        if response["state"] in _STATE_COLUMNS:
-            heading, cell_of = _STATE_COLUMNS[response["state"]]
+        if page["state"] in _STATE_COLUMNS:
+            heading, cell_of = _STATE_COLUMNS[page["state"]]
             headings.insert(-1, heading)
-            for row, each in zip(rows, response["messages"], strict=True):
+            for row, each in zip(rows, page["messages"], strict=True):
                 row.insert(-1, cell_of(each))
-        print_table(headings, rows)
+        return headings, rows
 
-    cluster.print_response(response, show)
+    print_pages(cluster, pages(), "messages", cells_of)
 
 
 @command.command("list")
@@ -452,13 +456,12 @@ def peek_command(cluster: Cluster, msg_id: str | None, limit: int, **filters: An
     help="Sort by this value, highest first. `dead_letters` includes those in a dead-letter queue.",
 )
 @click.option("--after", metavar="QUEUE", help="Start after this queue.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@limit_option()
 @with_cluster_and_json
-def list_command(cluster: Cluster, limit: int, **filters: Any) -> None:
+def list_command(cluster: Cluster, limit: int | None, **filters: Any) -> None:
     """List the queues, and how many messages each has."""
-    response = cluster.read_pages("queue.list", "queues", limit, **filters)
 
-    def show() -> None:
+    def cells_of(page: Page) -> Cells:
         rows = [
             (
                 each["queue"],
@@ -466,23 +469,23 @@ def list_command(cluster: Cluster, limit: int, **filters: Any) -> None:
                 in_bytes(each["bytes"]),
                 _remarks(each, filters["sort"]),
             )
-            for each in response["queues"]
+            for each in page["queues"]
         ]
-        print_table(("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "SIZE", ""), rows)
+        return ("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "SIZE", ""), rows
 
-    cluster.print_response(response, show)
+    print_pages(cluster, cluster.pages("queue.list", "queues", limit, **filters), "queues", cells_of)
 
 
 @command.command("stats")
 @click.argument("queue")
 @with_cluster_and_json
 def stats_command(cluster: Cluster, queue: str) -> None:
-    """Show the message counts, the counters and the settings of QUEUE."""
+    """Show the message counts, the counters and the settings of QUEUE. Exit code 5: it does not exist."""
     response = cluster.read("queue.stats", queue=queue)
+    if not response["exists"]:
+        raise NotFound(absent(queue), response)
 
     def show() -> None:
-        if not response["exists"]:
-            click.echo(visible(absent(queue)), err=True)
         text = {name: value for name, value in response.items() if name not in ("ok", "queue", "exists", "settings")}
         if limit := text.get("limited_by"):
             text["limited_by"] = in_words(limit)
@@ -501,26 +504,29 @@ def _setting(name: str, value: Any) -> str:
 @command.command("exceptions")
 @click.argument("queue")
 @click.option("--after", metavar="GROUP", help="Start after this message group.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@limit_option()
 @with_cluster_and_json
-def exceptions_command(cluster: Cluster, queue: str, after: str | None, limit: int) -> None:
+def exceptions_command(cluster: Cluster, queue: str, after: str | None, limit: int | None) -> None:
     """List the message groups of QUEUE that have their own limits, or are paused or held.
 
     `-` means that the group follows the queue's setting. `set --group` changes an exception.
     """
     if "exceptions" not in stats_of(cluster, queue):
         raise CommandFailed("This node's release has no delivery limits. Upgrade all nodes first.")
-    response = cluster.read_pages("queue.exceptions", "exceptions", limit, queue=queue, after=after)
-    headings = ("GROUP", "CONCURRENCY", "RATE", "BURST", "PAUSED", "HELD FOR")
-    rows = [
-        (
-            each["group"],
-            *(_setting(name, each[name]) for name in ("concurrency", "per_second", "burst", "paused")),
-            seconds(each["held_for_s"]),
-        )
-        for each in response["exceptions"]
-    ]
-    cluster.print_response(response, lambda: print_table(headings, rows))
+
+    def cells_of(page: Page) -> Cells:
+        rows = [
+            (
+                each["group"],
+                *(_setting(name, each[name]) for name in ("concurrency", "per_second", "burst", "paused")),
+                seconds(each["held_for_s"]),
+            )
+            for each in page["exceptions"]
+        ]
+        return ("GROUP", "CONCURRENCY", "RATE", "BURST", "PAUSED", "HELD FOR"), rows
+
+    pages = cluster.pages("queue.exceptions", "exceptions", limit, queue=queue, after=after)
+    print_pages(cluster, pages, "exceptions", cells_of)
 
 
 def _remarks(queue: dict[str, Any], sort: str | None) -> str:
