@@ -301,6 +301,8 @@ class PeekedMessage(Struct):
     #: The consumer that has the message, and the node that delivered it.
     consumer: str | None
     node: str | None
+    #: Identifies the current delivery. A consumer needs it to extend a message that it has not read yet.
+    receipt: str | UnsetType = UNSET
     #: Age of the current delivery.
     running_s: float | UnsetType = UNSET
     group: str | UnsetType = UNSET

@@ -421,6 +421,8 @@ def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, w
         "consumer": consumer.name if consumer else None,
         "node": consumer.node if consumer else None,
     }
+    if message.state == IN_FLIGHT:
+        shown["receipt"] = str(message.receipt)
     if running_s is not None:
         shown["running_s"] = running_s
     if message.details is not None:

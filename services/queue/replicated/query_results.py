@@ -89,6 +89,7 @@ class MessageResult(TypedDict):
     expires_in_s: float | None
     consumer: str | None
     node: str | None
+    receipt: NotRequired[str]
     running_s: NotRequired[float]
     group: NotRequired[str]
     dedup_id: NotRequired[str]
