@@ -3,9 +3,8 @@
 #     cd docker
 #     docker compose -f docker-compose.combined.yml up --build
 #
-# Client ports are published only on localhost; MUFAKAT_PUBLISH=0.0.0.0 exposes them to the network. Peer ports are
-# not published. The nodes authenticate each other with MUFAKAT_CLUSTER_SECRET. The default below is public, so set
-# your own secret if other people can reach the containers. `make up` does this for you.
+# Client ports are published only on localhost. MUFAKAT_PUBLISH=0.0.0.0 exposes them to the network, and needs
+# MUFAKAT_AUTH_TOKENS (docs/operate/security.md). Peer ports are not published.
 
 x-container: &container
   image: ${MUFAKAT_IMAGE:-mufakat:local}
@@ -30,7 +29,7 @@ x-node: &node
     service: ${_MUFAKAT_PULL_POLICY:-given}
 
 x-environment: &environment
-  MUFAKAT_CLUSTER_SECRET: ${MUFAKAT_CLUSTER_SECRET:-not-a-secret-set-one-of-your-own}
+  MUFAKAT_CLUSTER_SECRET: ${MUFAKAT_CLUSTER_SECRET:-}
   MUFAKAT_LOG_LEVEL: ${MUFAKAT_LOG_LEVEL:-info}
   MUFAKAT_AUTH_TOKENS: ${MUFAKAT_AUTH_TOKENS:-}
   MUFAKAT_ALLOWED_HOSTS: ${MUFAKAT_ALLOWED_HOSTS:-}
@@ -38,8 +37,12 @@ x-environment: &environment
   # Without MUFAKAT_CLUSTER_ID, the first node creates a random id in this file. The names of newer settings begin
   # with an underscore, because older images reject unknown MUFAKAT_ variables.
   _MUFAKAT_CLUSTER_ID_FILE: /var/lib/mufakat-shared/cluster-id
+  # Without MUFAKAT_CLUSTER_SECRET, the first node creates a random secret in this file.
+  _MUFAKAT_SHARED_SECRET_FILE: /var/lib/mufakat-shared/cluster-secret
   _MUFAKAT_CLUSTER_SECRET_ACCEPTED: ${MUFAKAT_CLUSTER_SECRET_ACCEPTED:-}
-  # Without MUFAKAT_ALLOW_PARTITIONS, a node allows partitions only if _MUFAKAT_SINGLE_HOST is a loopback address.
+  # Without these two settings, a node allows anonymous clients and partitions only if _MUFAKAT_SINGLE_HOST is a
+  # loopback address.
+  _MUFAKAT_ALLOW_ANONYMOUS: ${MUFAKAT_ALLOW_ANONYMOUS:-}
   _MUFAKAT_ALLOW_PARTITIONS: ${MUFAKAT_ALLOW_PARTITIONS:-}
   _MUFAKAT_SINGLE_HOST: ${MUFAKAT_PUBLISH:-127.0.0.1}
   # The client addresses of each group, outside and inside the Compose network. Clients receive them to find the other

@@ -102,7 +102,11 @@ class Settings:
         "If true on all nodes, a member that returns with an empty or reverted disk is removed and added again "
         "automatically, provided that all other voters respond.",
     )
-    listen_host: str = _setting("127.0.0.1", "Address to listen on for clients.", parse_host)
+    listen_host: str = _setting(
+        "127.0.0.1",
+        "Address to listen on for clients. An address other than loopback needs tokens or MUFAKAT_ALLOW_ANONYMOUS.",
+        parse_host,
+    )
     client_port: int = _setting(0, "Port for clients. 0: this node's port in MUFAKAT_CLUSTER.", bounds=(0, 65_535))
     peer_listen_host: str = _setting("", "Address to listen on for other nodes. Empty: listen_host.", parse_host)
     peer_port: int = _setting(
@@ -296,6 +300,11 @@ class Settings:
         "File with further access tokens, one per line. The node applies changes without a restart.",
         parse_absolute_path,
     )
+    allow_anonymous: bool = _setting(
+        False,
+        "If true, a node without tokens may listen on an address other than loopback. Everyone who reaches it has "
+        "full access. A node with tokens or a token file ignores this setting.",
+    )
     tls_cert: str = _setting(
         "",
         "PEM file with this node's certificate chain for clients. Setting it enables HTTPS. In certificate and key "
@@ -434,6 +443,8 @@ class Settings:
     )
     #: True if MUFAKAT_CLUSTER does not list this node, so that only MUFAKAT_JOIN_AS has added it to `cluster`.
     is_added: bool = False
+    #: The host's address for the client ports: `listen_host`, or the address on which Compose publishes them.
+    exposed_host: str = ""
     #: The fields that a variable or a flag has set, even to their default.
     given: frozenset[str] = field(default=frozenset(), compare=False)
 

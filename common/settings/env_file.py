@@ -3,7 +3,7 @@
     # a comment, or ; a comment
     MUFAKAT_NODE_ID=node1
     export MUFAKAT_LISTEN_HOST="10.0.0.1"
-    MUFAKAT_AUTH_TOKENS='admin:pa$$word'
+    MUFAKAT_DATA_DIR='/srv/team #1'
 
 An accepted value means the same as in systemd: `$` is always literal, unlike in a shell or in Docker Compose.
 Two things are rejected, because tools interpret them differently: a backslash outside single quotes, and a comment

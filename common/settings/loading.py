@@ -5,6 +5,7 @@ An invalid value stops the node with a `SettingsError` that names the variable a
 
 from collections.abc import Mapping
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from ..hosts import LOOPBACK, is_loopback, is_wildcard
@@ -18,7 +19,8 @@ from .config import (
     Settings,
 )
 from .parsers import SettingsError, join_address, read
-from .variable_names import COMPOSE_NAMES, SINGLE_HOST_VARIABLE, check_names
+from .shared_secret import shared_secret
+from .variable_names import COMPOSE_NAMES, SHARED_SECRET_VARIABLE, SINGLE_HOST_VARIABLE, check_names
 
 #: The settings in each tuple must be set together or not at all.
 _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"))
@@ -54,12 +56,15 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
         values.setdefault("election_timeout_min_ms", FIXED_TIMEOUT_MS_MIN)
     if values.keys() & {"request_timeout_ms", "leader_wait_ms"}:
         values.setdefault("request_timeout_limit_ms", 0)
-    if is_loopback(environ.get(SINGLE_HOST_VARIABLE, "").strip("[]")):
+    single_host = environ.get(SINGLE_HOST_VARIABLE, "").strip("[]")
+    if is_loopback(single_host):
         values.setdefault("allow_partitions", True)
+    if not values.get("cluster_secret") and (path := environ.get(SHARED_SECRET_VARIABLE)):
+        values["cluster_secret"] = shared_secret(Path(path))
     for name, fallback in CACHE_FALLBACKS.items():
         if fallback in values:
             values.setdefault(name, values[fallback])
-    settings = _complete(Settings(**values, given=given))
+    settings = _complete(Settings(**values, exposed_host=single_host, given=given))
     _check(settings)
     return settings
 
@@ -94,6 +99,7 @@ def _complete(settings: Settings) -> Settings:
             for node_id, (host, port) in settings.redis_site.items()
         },
         peer_listen_host=settings.peer_listen_host or settings.listen_host,
+        exposed_host=settings.exposed_host or settings.listen_host,
         data_dir=data_dir,
         audit_file=settings.audit_file or default_audit_file,
         **{

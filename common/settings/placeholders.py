@@ -1,4 +1,4 @@
-"""Detects secrets that contain a placeholder, such as `$ADMIN_TOKEN`, in place of its value.
+"""Detects secrets that others know: our published examples, and placeholders such as `$ADMIN_TOKEN`.
 
 Only a shell replaces placeholders. A settings file, `docker run --env-file` and systemd pass them on as text.
 A random secret may contain `$` too, so a secret is refused only if all of it is a placeholder.
@@ -11,9 +11,21 @@ from collections.abc import Iterable, Mapping
 from .parsers import SettingsError
 from .tokens import Token
 
-#: The public secrets of the documentation.
-EXAMPLES = frozenset(
-    {"change-this-and-use-the-same-everywhere", "change-this-too", "and-this-as-well", "ADMIN_TOKEN", "ORDERS_TOKEN"}
+#: Every secret and token that the manual, the Compose files or a docstring has ever shown. Never remove one.
+PUBLISHED = frozenset(
+    {
+        "not-a-secret-set-one-of-your-own",
+        "change-this-and-use-the-same-everywhere",
+        "change-this-too",
+        "and-this-as-well",
+        "ADMIN_TOKEN",
+        "ORDERS_TOKEN",
+        "3f9c0b7e1d",
+        "3f9c0b7e1d5a8c24",
+        "77a1c4d2e8",
+        "77a1c4d2e8b09f63",
+        "pa$$word",
+    }
 )
 
 _TYPICAL_WORD = r"(?i:token|secret|pass|admin|client|reader|mufakat|(?:api|_)key)"
@@ -38,23 +50,29 @@ _PLACEHOLDER = re.compile(
 _ADVICE = "Placeholders are not replaced: write the secret itself, such as the output of `openssl rand -hex 16`"
 
 
-def is_placeholder(secret: str) -> bool:
-    return _PLACEHOLDER.fullmatch(secret.strip("'\"")) is not None
+def weakness_of(secret: str) -> str:
+    """Returns why a node refuses the secret, as the rest of a sentence about it. Returns "" for other secrets."""
+    # `docker run --env-file` keeps the quotes around a value.
+    bare = secret.strip("'\" ")
+    if bare in PUBLISHED:
+        return "is a published example, so everyone knows it. Replace it with the output of `openssl rand -hex 16`"
+    if _PLACEHOLDER.fullmatch(bare):
+        return f"is a placeholder like $NAME, so it can be guessed. {_ADVICE}"
+    return ""
 
 
 def check_secrets(tokens: Iterable[Token], cluster_secrets: Mapping[str, str]) -> list[SettingsError]:
-    """Returns warnings about doubtful secrets. Raises `SettingsError` if a whole secret is a placeholder."""
+    """Returns warnings about doubtful secrets. Raises `SettingsError` for a published secret or a placeholder."""
     secrets = [
         *(("MUFAKAT_AUTH_TOKENS", f"the token of entry {n}", token.secret) for n, token in enumerate(tokens, 1)),
         *((variable, "the secret", secret) for variable, secret in cluster_secrets.items()),
     ]
     warnings = []
     for variable, subject, secret in secrets:
-        if is_placeholder(secret):
-            raise SettingsError(variable, f"{subject} is a placeholder like $NAME, so it can be guessed. {_ADVICE}")
+        if weakness := weakness_of(secret):
+            together = ". Then restart all nodes together" if variable == "MUFAKAT_CLUSTER_SECRET" else ""
+            raise SettingsError(variable, f"{subject} {weakness}{together}")
         # A short placeholder occurs by chance inside a random secret, so a warning needs a typical word.
         if any(re.search(_TYPICAL_WORD, part) for part in _PLACEHOLDER.findall(secret)):
             warnings.append(SettingsError(variable, f"{subject} may contain a placeholder like $NAME. {_ADVICE}"))
-        elif secret in EXAMPLES:
-            warnings.append(SettingsError(variable, f"{subject} is a public example; replace it with a random one"))
     return warnings

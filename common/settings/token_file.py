@@ -1,8 +1,8 @@
 """Reads the token file, which has one access token per line in the forms of `MUFAKAT_AUTH_TOKENS`.
 
     # a comment
-    admin:3f9c0b7e1d
-    client name=orders prefix=orders: token=77a1c4d2e8
+    admin:<ADMIN_TOKEN>
+    client name=orders prefix=orders: token=<ORDERS_TOKEN>
 
 One invalid line makes the whole file invalid, because skipping the line would revoke its token.
 Error messages never quote the file, which is secret.
@@ -14,7 +14,7 @@ from pathlib import Path
 
 from .env_file import decoded_lines
 from .parsers import SettingsError
-from .placeholders import is_placeholder
+from .placeholders import weakness_of
 from .tokens import Token, parse_entries, unnamed_in
 
 FILE_VARIABLE = "MUFAKAT_AUTH_TOKENS_FILE"
@@ -59,8 +59,8 @@ def tokens_in(lines: Sequence[str], fixed: Sequence[Token], earlier: Sequence[st
             if not "".join(text.split()).isprintable():
                 raise ValueError(f"{place} has an invisible character, or is not saved as UTF-8")
             for token in parse_entries(text, unnamed, place):
-                if is_placeholder(token.secret):
-                    raise ValueError(f"the token of {place} is a placeholder like $NAME; write the secret itself")
+                if weakness := weakness_of(token.secret):
+                    raise ValueError(f"the token of {place} {weakness}")
                 # With two copies, deleting one of them would not revoke the token.
                 if found.setdefault(token.secret, token) is not token:
                     raise ValueError(f"{place} repeats a token of an earlier line or of MUFAKAT_AUTH_TOKENS")

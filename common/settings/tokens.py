@@ -1,6 +1,6 @@
 """Defines access tokens, and parses the setting that lists them.
 
-    admin:3f9c0b7e1d,client name=orders prefix=orders: prefix=orders- token=77a1c4d2e8
+    admin:<ADMIN_TOKEN>,client name=orders prefix=orders: prefix=orders- token=<ORDERS_TOKEN>
 
 A token has a role and a secret. Its name identifies it in the audit log and in lists of connections. Its prefixes
 limit it to the locks, queues and keys whose names begin with one of them. A token without `name=` gets a *default

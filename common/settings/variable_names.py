@@ -44,6 +44,7 @@ COMPOSE_NAMES = {
         "SITE_INTERNAL",
         "CLUSTER_ID_FILE",
         "ALLOW_PARTITIONS",
+        "ALLOW_ANONYMOUS",
         "ADDED_NODES",
         "NODE_COUNT",
         "CLUSTER_SECRET_ACCEPTED",
@@ -53,6 +54,10 @@ COMPOSE_NAMES = {
 #: The host address of the client ports of a cluster on one host. Only `mufakat up` and the single-host compose files
 #: set it. A node in a container cannot find this address itself, and Compose cannot test whether it is loopback.
 SINGLE_HOST_VARIABLE = "_MUFAKAT_SINGLE_HOST"
+
+#: The file with the generated secret of a cluster that has no MUFAKAT_CLUSTER_SECRET. Only the single-host compose
+#: files set it. Older releases would reject a name with CLUSTER_SECRET as a misspelling.
+SHARED_SECRET_VARIABLE = "_MUFAKAT_SHARED_SECRET_FILE"
 
 #: Prefixes of the variables that set the host ports of a node's container. They are not node settings either.
 PORT_VARIABLE_PREFIX = "MUFAKAT_PORT_"

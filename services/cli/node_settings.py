@@ -8,6 +8,7 @@ import click
 
 from mufakat_server.common.settings.config import Settings, SettingsError
 from mufakat_server.common.settings.env_file import EnvFile, EnvFileError, read_env_file
+from mufakat_server.common.settings.exposure import check_exposure
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.placeholders import check_secrets
 from mufakat_server.common.settings.review import review_memory_limit, review_names, review_values
@@ -69,6 +70,7 @@ def settings_to_serve(
     try:
         settings = load_settings(os.environ, flags)
         warnings += map(located, check_secrets(settings.auth_tokens, settings.cluster_secrets))
+        check_exposure(settings)
     except SettingsError as error:
         # Show the warnings too, because an ignored line may be the cause of the error.
         raise UsageError("\n".join([*warnings, located(error)])) from error

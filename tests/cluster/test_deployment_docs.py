@@ -33,7 +33,8 @@ from tests.tiers import needs_loopback_range
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-SETTINGS, QUEUE_SETTINGS = code_blocks("operate/deployment.md", "ini")
+(WRITING,) = code_blocks("operate/deployment.md", "bash")
+(QUEUE_SETTINGS,) = code_blocks("operate/deployment.md", "ini")
 PAGE = (ROOT / "docs/operate/deployment.md").read_text("utf-8")
 SYSTEMD = ROOT / "docker" / "systemd"
 UNIT = (SYSTEMD / "mufakat.service").read_text("utf-8")
@@ -43,9 +44,20 @@ EXPOSURE_MAX = 1.5
 GROUP_PORTS = {"lock": 8000, "queue": 8100, "cache": 8200}
 
 
-def settings_of(number: int, port: int, folder: Path) -> Path:
-    """Writes the /etc/mufakat.env of one host into `folder` and returns its path."""
-    text = SETTINGS.replace("MUFAKAT_NODE_ID=node1", f"MUFAKAT_NODE_ID=node{number}")
+def written_settings(file: Path) -> str:
+    """Runs the page's command that writes the settings of the first host, and returns them."""
+    subprocess.run(["sh", "-c", WRITING.replace("/etc/mufakat.env", shlex.quote(str(file)))], check=True)
+    return file.read_text()
+
+
+def client_token(settings: str) -> str:
+    (token,) = re.findall(r"client:(\w+)", settings)
+    return token
+
+
+def settings_of(first: str, number: int, port: int, folder: Path) -> Path:
+    """Derives the /etc/mufakat.env of one host from that of the `first`. Writes it into `folder`."""
+    text = first.replace("MUFAKAT_NODE_ID=node1", f"MUFAKAT_NODE_ID=node{number}")
     text = text.replace("MUFAKAT_LISTEN_HOST=10.0.0.1", f"MUFAKAT_LISTEN_HOST=10.0.0.{number}")
     file = folder / f"{number}.env"
     # Keep the documented distance between the Redis port and the client port.
@@ -54,14 +66,14 @@ def settings_of(number: int, port: int, folder: Path) -> Path:
     return file
 
 
-def separated_settings_of(number: int, group: str, offset: int, folder: Path) -> Path:
+def separated_settings_of(first: str, number: int, group: str, offset: int, folder: Path) -> Path:
     """Derives a node's settings from those of queue1, as the page says. Writes them into the host's `folder`."""
     *own, site = QUEUE_SETTINGS.splitlines(keepends=True)
     text = "".join(own).replace("queue", group).replace(":8100", f":{GROUP_PORTS[group]}") + site
     text = text.replace(f"ID={group}1", f"ID={group}{number}").replace("HOST=10.0.0.1", f"HOST=10.0.0.{number}")
-    text += "".join(re.findall(r"^MUFAKAT_(?:CLUSTER_SECRET|AUTH_TOKENS)=.*\n", SETTINGS, re.MULTILINE))
+    text += "".join(re.findall(r"^MUFAKAT_(?:CLUSTER_SECRET|AUTH_TOKENS)=.*\n", first, re.MULTILINE))
     if group == "cache":
-        text += "".join(re.findall(r"^MUFAKAT_REDIS_.*\n", SETTINGS, re.MULTILINE)).replace("node", "cache")
+        text += "".join(re.findall(r"^MUFAKAT_REDIS_.*\n", first, re.MULTILINE)).replace("node", "cache")
     text = re.sub(r"\b(8[012]00|6380)\b", lambda port: str(int(port[0]) + offset), text)
     folder.mkdir(exist_ok=True)
     file = folder / f"mufakat-{group}.env"
@@ -171,12 +183,19 @@ def test_single_host_container_uses_documented_settings_and_few_privileges():
     assert composed["volumes"].keys() <= OTHER_VOLUMES, "`mufakat down --wipe` would delete it"
 
 
+def test_documented_command_writes_new_secrets_to_a_private_file(tmp_path):
+    texts = [written_settings(tmp_path / name) for name in ("one.env", "other.env")]
+
+    assert len(set(re.findall(r"\b[0-9a-f]{32,}\b", "".join(texts)))) == 6
+    assert (tmp_path / "one.env").stat().st_mode & 0o777 == 0o600
+
+
 @needs_loopback_range
 def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
-    port = free_node_port()
+    port, first = free_node_port(), written_settings(tmp_path / "first.env")
     with contextlib.ExitStack() as nodes:
         for number in (1, 2, 3):
-            command, environ = started_by_systemd(settings_of(number, port, tmp_path))
+            command, environ = started_by_systemd(settings_of(first, number, port, tmp_path))
             node = nodes.enter_context(subprocess.Popen(command, cwd=ROOT, env=environ, stderr=subprocess.DEVNULL))
             nodes.callback(node.kill)
 
@@ -188,7 +207,7 @@ def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
         back_up(tmp_path / "1.env")
         assert backed_up(tmp_path / "backups") == set(GROUP_PORTS)
 
-        environ = {"PATH": os.environ["PATH"], "CLIENT_TOKEN": "and-this-as-well"}
+        environ = {"PATH": os.environ["PATH"], "CLIENT_TOKEN": client_token(first)}
         with DocRunner(environ, {"8000": str(port)}) as reader:
             # Skip the first block, which starts another cluster with tokens.
             reader.read("operate/security.md", begin=1)
@@ -197,22 +216,22 @@ def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
 @pytest.mark.nightly
 @needs_loopback_range
 def test_documented_separated_topology_serves_all_services_through_one_address(tmp_path):
-    offset = free_port_offset("separated")
+    offset, first = free_port_offset("separated"), written_settings(tmp_path / "first.env")
     with contextlib.ExitStack() as nodes:
         for number, group in itertools.product((1, 2, 3), GROUP_PORTS):
-            settings = separated_settings_of(number, group, offset, tmp_path / f"host{number}")
+            settings = separated_settings_of(first, number, group, offset, tmp_path / f"host{number}")
             command, environ = started_by_systemd(settings, instance=group)
             node = nodes.enter_context(subprocess.Popen(command, cwd=ROOT, env=environ, stderr=subprocess.DEVNULL))
             nodes.callback(node.kill)
         wait_until(lambda: all(is_ready(port + offset) for port in GROUP_PORTS.values()), timeout_seconds=90)
 
         queue_node = f"http://127.0.0.1:{8100 + offset}"
-        with mufakat.sync.connect(queue_node, token="and-this-as-well") as client, client.lock("report"):
+        with mufakat.sync.connect(queue_node, token=client_token(first)) as client, client.lock("report"):
             client.queue("jobs").send("first")
             warm_up(client)
             with without_the_loop(client):
                 client.cache().put("answer", 42)
-        with redis.Redis("127.0.0.1", 6380 + offset, password="and-this-as-well") as cache:
+        with redis.Redis("127.0.0.1", 6380 + offset, password=client_token(first)) as cache:
             assert cache.get("answer") == b"42"
         back_up(tmp_path / "host1" / "mufakat-queue.env")
 

@@ -1,39 +1,29 @@
 """Tests where MUFAKAT_ALLOW_PARTITIONS is on by default."""
 
-import re
 from dataclasses import replace
 
 import pytest
-import yaml
 
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.variable_names import SINGLE_HOST_VARIABLE
-from mufakat_server.services.tools.launcher.backends.compose_files import compose_files
 from mufakat_server.services.tools.launcher.backends.local import LocalBackend
 from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.tools.launcher.settings import PARTITIONS_VARIABLE
-from mufakat_server.services.tools.launcher.topology import TOPOLOGIES, Node
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
+from tests.cluster.compose_settings import container_environ
 from tests.cluster.partition_cases import COMPOSE_CASES
 from tests.cluster.tools import ROOT
-
-
-def interpolated(text: object, environ: dict[str, str]) -> str:
-    """Replaces `${NAME:-default}` as Compose does."""
-    return re.sub(r"\$\{(\w+):-(.*?)\}", lambda found: environ.get(found[1]) or found[2], str(text or ""))
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=list(TOPOLOGIES))
 @pytest.mark.parametrize("node_id", ["node1", "node4"], ids=["initial", "added"])
 def test_containers_allow_partitions_by_default_only_on_loopback(tmp_path, topology, node_id):
-    grown = topology.with_added((Node("node4", topology.nodes[0].groups, 8004),))
-    file = compose_files(Home(tmp_path), grown, 0)[node_id in grown.added]
-    written = yaml.safe_load(file.read_text())["services"][node_id]["environment"]
-
     for environ, expected in COMPOSE_CASES:
-        settings = load_settings({name: interpolated(text, environ) for name, text in written.items()})
-        assert expected == settings.allow_partitions, environ
-    # An older image would reject this name.
-    assert PARTITIONS_VARIABLE not in written
+        written = container_environ(tmp_path, topology, node_id, environ)
+
+        assert expected == load_settings(written).allow_partitions, environ
+        # An older image would reject this name.
+        assert PARTITIONS_VARIABLE not in written
 
 
 @pytest.mark.parametrize(("stored", "expected"), [({}, True), ({PARTITIONS_VARIABLE: "false"}, False)])

@@ -11,7 +11,7 @@ THREE = "node1=127.0.0.1:8000,node2=Host2:8001,node3=[::1]:8002"
 
 
 def test_a_node_starts_without_any_setting():
-    """The default is a single-node cluster, so `adev runserver` needs no configuration."""
+    """The default is a single-node cluster, so `mufakat serve` needs no configuration."""
     settings = load_settings({})
 
     assert (settings.node_id, settings.client_port, settings.peer_port) == ("node1", 8000, 18000)
@@ -166,7 +166,8 @@ def test_certificate_paths_expand_the_node_placeholder():
 
 def test_the_settings_table_documents_every_field():
     """The docs and the command line flags are generated from this table."""
-    assert list(Settings.__dataclass_fields__) == [*(setting.field for setting in SETTINGS), "is_added", "given"]
+    derived = ["is_added", "exposed_host", "given"]
+    assert list(Settings.__dataclass_fields__) == [*(setting.field for setting in SETTINGS), *derived]
     assert all(setting.doc.endswith(".") for setting in SETTINGS)
     assert all(setting.variable == f"MUFAKAT_{setting.field.upper()}" for setting in SETTINGS)
 

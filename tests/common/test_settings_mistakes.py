@@ -72,7 +72,7 @@ def test_local_cluster_does_not_save_a_placeholder(tmp_path, assignment):
     assert (result.exit_code, home.cluster(), home.stored_secret()) == (UsageError.exit_code, None, "")
 
 
-@pytest.mark.parametrize("secret", ["pa$$word", "$K7Q2M9XW4ZP8", "$TOKEN_9f8a7b6c5d4e", "$2b$12$R9h/cIPz0gi.URNNX3k"])
+@pytest.mark.parametrize("secret", ["hu$$hush", "$K7Q2M9XW4ZP8", "$TOKEN_9f8a7b6c5d4e", "$2b$12$R9h/cIPz0gi.URNNX3k"])
 def test_secret_may_contain_a_dollar_sign(secret):
     settings, warnings = load(f"MUFAKAT_AUTH_TOKENS=admin:{secret}")
 
@@ -81,7 +81,7 @@ def test_secret_may_contain_a_dollar_sign(secret):
 
 @pytest.mark.parametrize(
     "secret",
-    ["x7Kp2$SecretHorseBatteryStaple", "Xk9#q2L$admin", "$SecretHorseBattery", "not-a-secret-set-one-of-your-own"],
+    ["x7Kp2$SecretHorseBatteryStaple", "Xk9#q2L$admin", "$SecretHorseBattery", "not-a-secret-of-anyone-else"],
 )
 def test_secret_that_is_not_entirely_a_placeholder_is_accepted(secret):
     settings, _ = load(f"MUFAKAT_AUTH_TOKENS=admin:{secret}\nMUFAKAT_CLUSTER_SECRET={secret:->16}")
@@ -117,7 +117,6 @@ def test_random_secrets_that_begin_with_a_dollar_sign_are_accepted(others):
         ("MUFAKAT_TOKEN=hush-hush", "line 2: MUFAKAT_TOKEN: authentication is off"),
         (f"{TOKENS}$TOKEN", "line 2: MUFAKAT_AUTH_TOKENS: the token of entry 1 may contain a placeholder"),
         (f"{TOKENS},client:a-$TOKEN2", "line 2: MUFAKAT_AUTH_TOKENS: the token of entry 2 may contain a placeholder"),
-        (f"{TOKENS},client:change-this-too", "line 2: MUFAKAT_AUTH_TOKENS: the token of entry 2 is a public example"),
         ("MUFAKAT_DATA_DIR=$HOME/data", "line 2: MUFAKAT_DATA_DIR: quotes and placeholders"),
         ("MUFAKAT_AUDIT_FILE=${LOGS}/audit", "line 2: MUFAKAT_AUDIT_FILE: quotes and placeholders"),
         ("MUFAKAT_DATA_DIR=~no-such-user/data", "line 2: MUFAKAT_DATA_DIR: `~` is the literal name"),

@@ -9,9 +9,10 @@ from functools import partial
 
 from mufakat_server.common.net.ports import CONNECTIONS, occupant
 from mufakat_server.common.settings.parsers import Address, join_address
+from mufakat_server.common.settings.placeholders import weakness_of
 
 from ..access import access
-from ..errors import Conflict
+from ..errors import Conflict, UsageError
 from ..home import Cluster, Home
 from ..logs.exits import Exit
 from ..logs.view import LogView, by_time
@@ -121,8 +122,17 @@ class Backend(ABC):
     def kill(self, node: Node) -> None:
         """Kills a node with SIGKILL."""
 
-    def check_restart(self) -> None:  # noqa: B027  # only containers have something to check
+    def check_access(self) -> None:
+        """Raises UsageError if the nodes would refuse to start, because strangers could get access."""
+        if weakness := weakness_of(self._home.stored_secret()):
+            raise UsageError(
+                f"The cluster's secret {weakness}: run `mufakat down`, `mufakat config set cluster-secret=SECRET` "
+                "and `mufakat up`."
+            )
+
+    def check_restart(self) -> None:
         """Raises ClusterError if it is already known that stopped nodes could not start again."""
+        self.check_access()
 
     @abstractmethod
     def restart(self, *nodes: Node) -> set[str]:

@@ -16,8 +16,10 @@ from typing import Any
 from mufakat_cli.advice import CALLER_VARIABLE
 from mufakat_cli.version import VARIABLE as VERSION_VARIABLE
 from mufakat_server.common.settings.config import AUDIT_NAME
+from mufakat_server.common.settings.exposure import is_open_by_accident
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.token_file import FILE_VARIABLE
-from mufakat_server.common.settings.variable_names import REDIS_PORT_VARIABLE_PREFIX
+from mufakat_server.common.settings.variable_names import REDIS_PORT_VARIABLE_PREFIX, SINGLE_HOST_VARIABLE
 from mufakat_server.raft.storage.cluster import CLUSTER_NAME
 from mufakat_server.services.base.version import VERSION
 
@@ -163,6 +165,7 @@ class DockerBackend(Backend):
 
         Raises ImageNotBuilt if the build fails.
         """
+        self.check_access()
         existing = self._containers()
         if existing:
             raise Conflict(
@@ -276,12 +279,23 @@ class DockerBackend(Backend):
         found = [containers[each.id] for each in (node, *self.topology.nodes) if each.id in containers]
         return self._environ.get(IMAGE_VARIABLE) or (found[0]["Config"]["Image"] if found else IMAGE_DEFAULT)
 
+    def check_access(self) -> None:
+        super().check_access()
+        if is_open_by_accident(load_settings({**self.cluster.settings, SINGLE_HOST_VARIABLE: self.publish})):
+            raise UsageError(
+                f"The cluster has no tokens, so anyone who can reach {self.publish} (MUFAKAT_PUBLISH) would have "
+                "full access. Run `mufakat config set auth-tokens=admin:TOKEN`, where TOKEN is the output of "
+                "`openssl rand -hex 16`. Or run `mufakat config set allow-anonymous=true` if you trust the whole "
+                "network."
+            )
+
     def check_restart(self) -> None:
         if (published := self._published()) not in ("", self.publish):
             raise Conflict(
                 f"MUFAKAT_PUBLISH is {self.publish} in this shell's environment, but the cluster runs on "
                 f"{published}. Unset it, or change the address with `mufakat down` and `mufakat up`."
             )
+        super().check_restart()
         if prebuilt := self._environ.get(IMAGE_VARIABLE):
             ensure_image(prebuilt)
         _mounted(self.cluster.settings)

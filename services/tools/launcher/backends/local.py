@@ -69,6 +69,7 @@ class LocalBackend(Backend):
         return self._folder(node) / "node.log"
 
     def prepare(self) -> None:
+        self.check_access()
         peer_port = self.topology.peer_port
         wanted = [(port, node) for node in self._not_running() for port in (node.client_port, peer_port(node))]
         check_ports(LOOPBACK, wanted, self.moving_advice)
