@@ -2,7 +2,6 @@
 
 import asyncio
 import signal
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -62,24 +61,19 @@ async def acquire_and_print(
 async def _acquire(
     client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
-    """Sends `lock.acquire` and returns the response. After the grant, the call may turn out to belong to another
-    period (for example around midnight). The lock is then released, and acquired again for that period."""
+    """Sends `lock.acquire` and returns the response. Releases the lock again if the next period is already done."""
     from mufakat import MufakatError
 
-    until_s = time.monotonic() + wait
-    if period is not None:
-        await period.choose(client, fields["key"])
-    while True:
-        body = {**fields, "wait": wait} | ({} if period is None else {"period": period.name})
-        response = await client.ask("lock.acquire", body, wait=wait)
-        try:
-            if not response["ok"] or had_it or period is None or await period.confirm(client, fields["key"]):
-                return response
-            await client.ask("lock.release", {"key": fields["key"], "client_id": fields["client_id"]})
-        except MufakatError:
-            await _release(client, fields["key"], fields["client_id"])
-            raise
-        wait = max(until_s - time.monotonic(), 0.0)
+    body = {**fields, "wait": wait} | ({} if period is None else {"period": period.name})
+    response = await client.ask("lock.acquire", body, wait=wait)
+    try:
+        if not response["ok"] or had_it or period is None or not await period.is_overtaken(client, fields["key"]):
+            return response
+        await client.ask("lock.release", {"key": fields["key"], "client_id": fields["client_id"]})
+    except MufakatError:
+        await _release(client, fields["key"], fields["client_id"])
+        raise
+    return {"ok": False, "reason": "done", "period": period.following}
 
 
 async def _release(client: "Client", key: str, owner: str) -> None:

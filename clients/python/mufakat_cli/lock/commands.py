@@ -31,7 +31,7 @@ from .periods import period_of
 from .wait_graph import WaitGraph, deadlock
 
 if TYPE_CHECKING:
-    from mufakat import Client, Lock
+    from mufakat import Client
 
 #: The largest value of `--wait` that the cluster allows.
 WAIT_SECONDS_MAX = 3600.0
@@ -123,8 +123,7 @@ def acquire_command(
             advice = "Try again, with a longer --ttl if the hold expired."
             raise CommandFailed(f"`{key}` was granted, but the hold has already ended. {advice}", response)
         if response["reason"] == "done" and once is not None:
-            unusual = cluster.run(partial(once.explain_skip, key=key))
-            raise Conflict(unusual or f"`{key}` is already marked as done for {once.name}.", response)
+            raise Conflict(f"`{key}` is already marked as done for {response.get('period', once.name)}.", response)
         raise Conflict(f"`{key}` is held by {_holders(response)}.", response)
     if not cluster.is_json:
         until = f"for {seconds(ttl)}, or until" if ttl else "until"
@@ -347,9 +346,9 @@ def run_command(
     processes are ended.
 
     With --once, COMMAND runs once per period (such as a day) across all hosts. After it has succeeded, later calls in
-    that period skip it and exit with 0. If COMMAND failed or its host died, the next caller runs it. Without
-    --period-start, two calls close to the start of a period, such as at 23:50 and 00:05, count for the same period.
-    --every works like --once, for intervals such as 15m. With --shared or --slots, several holders may run COMMAND.
+    that period skip it and exit with 0. If COMMAND failed or its host died, the next caller runs it. A day starts
+    at midnight, or at --period-start. --every works like --once, for intervals such as 15m. With --shared or --slots,
+    several holders may run COMMAND.
 
     The exit code is that of COMMAND (128 plus the signal number if a signal ended it), or
 
@@ -372,19 +371,18 @@ def run_command(
         error.show()
         sys.exit(NOT_ASKED)
 
-    def lock_with(wait: float | None) -> "Lock":
-        if also:
-            return client.locks(key, *also, ttl=ttl, wait=wait, shared=shared)
-        name = None if period is None else period.name
-        return client.lock(key, ttl=ttl, wait=wait, shared=shared, period=name, slots=slots, take=take, value=value)
-
+    if also and (period or value or slots or take > 1):
+        raise click.UsageError("`--also` cannot be combined with --once, --every, --value or --slots.")
+    options: dict[str, Any] = {"ttl": ttl, "wait": wait, "shared": shared}
     try:
-        if also and (period or value or slots or take > 1):
-            raise ValueError("`--also` cannot be combined with --once, --every, --value or --slots.")
-        lock_with(wait)
+        if also:
+            lock = client.locks(key, *also, **options)
+        else:
+            name = None if period is None else period.name
+            lock = client.lock(key, period=name, slots=slots, take=take, value=value, **options)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    sys.exit(asyncio.run(LockedCommand(words, lock_with, wait, period).run(client)))
+    sys.exit(asyncio.run(LockedCommand(words, lock, period).run(client)))
 
 
 def _me() -> str:

@@ -12,11 +12,7 @@ the command.
 import asyncio
 import os
 import signal
-import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
-
-import click
 
 from mufakat import AlreadyDone, Client, Held, Lock, LockLost, LockTimeout, MufakatError
 from mufakat.locks import lost_error
@@ -26,7 +22,7 @@ from ..connection import to_command_error
 from ..errors import BadUsage, CommandFailed
 from ..guard.guard import FORWARDED_SIGNALS
 from ..guard.guarded import Guarded
-from ..output import note, visible
+from ..output import note
 from .periods import Period
 
 KILL_SECONDS = 5.0
@@ -50,21 +46,12 @@ class LockedCommand:
     """Runs a command while a lock is held. An instance is used once.
 
     Args:
-        lock_with: takes the seconds to wait, and returns a new lock object for the current value of `period.name`.
-        wait: seconds to wait for the lock; None means no limit.
         period: with `--once`, the period (such as today) in which the command may succeed only once.
     """
 
-    def __init__(
-        self,
-        command: Sequence[str],
-        lock_with: Callable[[float | None], Lock],
-        wait: float | None,
-        period: Period | None,
-    ) -> None:
+    def __init__(self, command: Sequence[str], lock: Lock, period: Period | None) -> None:
         self._command = command
-        self._lock_with = lock_with
-        self._wait = wait
+        self._lock = lock
         self._period = period
         self._guarded: Guarded | None = None
         #: On a terminal, the command joins our process group, so that it can read from the terminal and Ctrl-Z
@@ -86,50 +73,35 @@ class LockedCommand:
                 task.cancel()
 
         add_signal_handlers(FORWARDED_SIGNALS, on_signal)
-        lock = self._lock_with(self._wait)
+        lock = self._lock
         try:
             async with client:
                 # Fail early on a wrong address. The lock request would keep retrying for all of `wait` seconds.
                 await client.ask("lock.status", {"key": lock.keys[0]}, changes=False)
-                if self._period is not None:
-                    await self._period.choose(client, lock.key)
-                    lock = self._lock_with(self._wait)
-                try:
-                    return await self._run_locked(client, lock)
-                except AlreadyDone as done:
-                    await self._report_skip(client, lock.key, done)
-                    return 0
+                return await self._run_locked(client, lock)
+        except AlreadyDone as done:
+            # Cron sends a mail for any output, so a skip is shown only at a terminal.
+            note(done.detail)
+            return 0
         except asyncio.CancelledError:
             return 128 + cancelled_by[0]
         except MufakatError as error:
             return _report_error(error, lock.key)
 
     async def _run_locked(self, client: Client, lock: Lock) -> int:
-        until_s = time.monotonic() + (self._wait or 0.0)
         notice = f"Waiting for `{lock.key}`: {suggest('lock', 'status', lock.keys[0])} shows the holder."
-        while True:
-            waiting = asyncio.get_running_loop().call_later(NOTICE_SECONDS, note, notice)
-            async with lock as held:
-                waiting.cancel()
-                if self._period is None or await self._period.confirm(client, lock.key):
-                    code = await self._run(held)
-                    if code:
-                        # Release without marking the period as done, so that the next waiter runs the job.
-                        await held.release()
-                    return code
+        waiting = asyncio.get_running_loop().call_later(NOTICE_SECONDS, note, notice)
+        async with lock as held:
+            waiting.cancel()
+            if self._period is not None and await self._period.is_overtaken(client, lock.key):
                 await held.release()
-            lock = self._lock_with(None if self._wait is None else max(until_s - time.monotonic(), 0.0))
-
-    async def _report_skip(self, client: Client, key: str, done: AlreadyDone) -> None:
-        unusual = None
-        # Ignore errors. The job is already done, and this request only adds an explanation.
-        with suppress(MufakatError):
-            unusual = self._period and await self._period.explain_skip(client, key)
-        if unusual:
-            click.echo(visible(unusual), err=True)
-        else:
-            # Cron sends a mail for any output, so an ordinary skip is shown only at a terminal.
-            note(done.detail)
+                note(f"`{lock.key}` is already done for {self._period.following}.")
+                return 0
+            code = await self._run(held)
+            if code:
+                # Release without marking the period as done, so that the next waiter runs the job.
+                await held.release()
+            return code
 
     async def _run(self, held: Held) -> int:
         self._guarded = Guarded()
