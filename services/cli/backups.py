@@ -39,6 +39,12 @@ GROUP = click.option("--group", default="", help="lock, queue or cache. Default:
 
 @click.command("backup")
 @GROUP
+@click.option(
+    "--without",
+    type=click.Choice(GROUPS),
+    multiple=True,
+    help="Omit this group, for example because the cluster does not run it. Can be repeated.",
+)
 @NODE
 @click.option(
     "--data-dir",
@@ -56,15 +62,23 @@ GROUP = click.option("--group", default="", help="lock, queue or cache. Default:
 @ENV_FILE
 @click.argument("file", type=click.Path(allow_dash=True))
 def backup_command(
-    group: str, address: str, data_dir: Path | None, node: str, keep: int | None, env_file: Path | None, file: str
+    group: str,
+    without: tuple[str, ...],
+    address: str,
+    data_dir: Path | None,
+    node: str,
+    keep: int | None,
+    env_file: Path | None,
+    file: str,
 ) -> None:
     """Write a backup of all groups to FILE, or with `-` to standard output.
 
-    An existing FILE must be a regular file, and is replaced only after the backup is complete and verified. If
-    authentication is on, the admin token comes from MUFAKAT_AUTH_TOKENS or MUFAKAT_TOKEN. With --env-file, the
-    command contacts the node that the settings file describes.
+    An existing FILE must be empty or an earlier backup of the same groups. Any other stays, and the exit code is 3.
+    It is replaced only after the backup is complete and verified. If authentication is on, the admin token comes from
+    MUFAKAT_AUTH_TOKENS or MUFAKAT_TOKEN. With --env-file, the command contacts the node that the settings file
+    describes.
 
-    If a group is down, the command fails, but saves the other groups as FILE.without-GROUP.
+    If a group is down or cannot be found, the command fails, but saves the other groups as FILE.without-GROUP.
 
     With --data-dir, the backup is read from the disk of one stopped node, so it may differ from the current state of
     the group. The directory is not changed.
@@ -76,12 +90,16 @@ def backup_command(
         raise UsageError("--id requires --data-dir.")
     if keep and (group or data_dir):
         raise UsageError("--keep backs up all groups of a running cluster, so it takes no --group or --data-dir.")
+    if without and (group or data_dir):
+        raise UsageError("--without cannot be combined with --group or --data-dir.")
+    if {*without} == {*GROUPS}:
+        raise UsageError("--without names all groups, so the backup would be empty.")
     if keep and not _is_folder(file):
         raise UsageError(f"--keep needs an existing folder, and {file} is not one.")
     with _target(file, keep) as target:
         if data_dir is None:
             address = _address(address, env_file)
-            backups = take_backup(LauncherContext.from_environ(), group, target, address=address)
+            backups = take_backup(LauncherContext.from_environ(), group, target, address=address, without=without)
         else:
             backups = back_up_disk(Path(parse_folder(str(data_dir))), group, target, node=node)
         for backup in backups:

@@ -1,5 +1,6 @@
 """Tests `mufakat backup` with failing groups and redirected output. A fake node serves the backups."""
 
+import gzip
 import json
 import os
 import pty
@@ -12,8 +13,10 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from mufakat_server.common.settings.parsers import GROUPS
-from mufakat_server.raft.admission.group_identity import founded_group_id
+from mufakat_server.raft.admission.group_identity import founded_group_id, restored_group_id
 from mufakat_server.services.cli.main import main
+from mufakat_server.services.tools.launcher.printing import warn
+from mufakat_server.services.tools.launcher.recovery import backups
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
 from mufakat_server.services.tools.launcher.recovery.backup_output import standard_output
 from tests.services.backups import archive_of, backup_of
@@ -60,18 +63,19 @@ def back_up_to(output, node, *options):
         return main(["backup", "--node", node.address, *options, "-"], standalone_mode=False) or 0
 
 
-@pytest.mark.parametrize("failure", ["no majority", "no node", "interrupted"])
+@pytest.mark.parametrize("failure", ["no majority", "no node", "not advertised", "interrupted"])
 def test_other_groups_are_saved_under_another_name(node, tmp_path, failure):
     file = tmp_path / "a.zip"
     file.write_bytes(b"yesterday")
     _, whole = node.backups.pop("queue")
-    node.status = {"site": {"queue": []}}
-    if failure != "no node":
+    node.status = {} if failure == "not advertised" else {"site": {"queue": []}}
+    if failure in ("no majority", "interrupted"):
         node.backups["queue"] = NO_QUORUM if failure == "no majority" else (200, whole[:-1])
 
     result = run("backup", "--node", node.address, file)
 
     assert result.exit_code == 1 and "a.zip.without-queue has only lock and cache" in told(result)
+    assert ("--without queue" in told(result)) == (failure == "not advertised")
     assert groups_in(tmp_path / "a.zip.without-queue") == ["lock", "cache"]
     assert (file.read_bytes(), node.posted, len(os.listdir(tmp_path))) == (b"yesterday", [], 2)
 
@@ -101,13 +105,67 @@ def test_ambiguous_folder_stops_only_a_restore_that_would_send_data(node, tmp_pa
 
 @pytest.mark.parametrize("mode", ["w", "a"])
 @pytest.mark.parametrize("has_stderr", [True, False], ids=["2>&1", "2>&-"])
-def test_redirected_backup_is_intact_despite_a_warning(node, tmp_path, mode, has_stderr):
-    del node.backups["queue"]
+def test_redirected_backup_is_intact_despite_a_message(node, tmp_path, monkeypatch, mode, has_stderr):
+    monkeypatch.setattr(backups._Source, "record", lambda *_: warn("a message"))
 
     with open(tmp_path / "a.zip", mode) as output, redirect_stderr(output if has_stderr else None):
         assert back_up_to(output, node) == 0
 
-    assert groups_in(tmp_path / "a.zip") == ["lock", "cache"]
+    assert groups_in(tmp_path / "a.zip") == [*GROUPS]
+
+
+def test_missing_group_fails_unless_an_option_omits_it(node, tmp_path):
+    del node.backups["queue"]
+
+    with open(tmp_path / "a.zip", "w") as output:
+        assert (back_up_to(output, node), back_up_to(output, node, "--without", "queue")) == (1, 0)
+    kept = run("backup", "--node", node.address, "--without", "queue", "--keep", "1", tmp_path)
+
+    assert kept.exit_code == 0
+    assert [groups_in(file) for file in tmp_path.iterdir()] == [["lock", "cache"]] * 2
+
+
+@pytest.mark.parametrize("options", [[], ["--group", "lock"]])
+@pytest.mark.parametrize("origin", ["same", "restored from the file", "restored from another file", "started empty"])
+def test_file_is_replaced_only_by_a_group_that_continues_it(node, tmp_path, options, origin):
+    file = tmp_path / "a.zip"
+    assert run("backup", "--node", node.address, *options, file).exit_code == 0
+    before, lock = file.read_bytes(), verify_all(file)[0]
+    group_id, is_kept = {
+        "same": (lock.meta.configuration.group_id, False),
+        "restored from the file": (restored_group_id(lock.checksum), False),
+        "restored from another file": (restored_group_id(lock.checksum ^ 1), True),
+        "started empty": (founded_group_id(), True),
+    }[origin]
+    node.backups["lock"] = (200, backup_of("lock", group_id, index=100))
+    node.posted.clear()
+
+    result = run("backup", "--node", node.address, *options, file)
+
+    assert (result.exit_code, file.read_bytes() == before) == (3 if is_kept else 0, is_kept)
+    assert ("earlier group identity of `lock`" in told(result), not node.posted) == (is_kept, is_kept)
+    assert os.listdir(tmp_path) == [file.name]
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (archive_of(), "also has cache, queue"),
+        (backup_of("queue"), "also has queue"),
+        (gzip.compress(backup_of("lock")), "cannot be read"),
+        (archive_of()[:-1], "cannot be read"),
+        (b"", ""),
+    ],
+    ids=["more groups", "another group", "compressed", "damaged", "empty"],
+)
+def test_file_with_other_data_stays(node, tmp_path, content, problem):
+    file = tmp_path / "a.zip"
+    file.write_bytes(content)
+
+    result = run("backup", "--node", node.address, "--group", "lock", file)
+
+    assert (result.exit_code, file.read_bytes()) == ((3, content) if problem else (0, backup_of("lock")))
+    assert problem in told(result)
 
 
 @pytest.mark.parametrize("mode", ["a", "r+"])

@@ -91,13 +91,13 @@ def test_an_unwritable_folder_is_reported_before_any_request(tmp_path, monkeypat
 
 def test_only_a_complete_backup_replaces_the_old_file_and_it_gets_mode_600(tmp_path):
     file, whole = tmp_path / "lock.backup", backup_of("lock")
-    file.write_bytes(b"the last good one")
+    file.write_bytes(good := backup_of("lock", index=98))
 
     with pytest.raises(KeyboardInterrupt):
         write_backup(file, interrupted())
     with pytest.raises(ClusterError, match="is incomplete"):
         write_backup(file, [whole[:-1]])
-    assert (list(tmp_path.iterdir()), file.read_bytes()) == ([file], b"the last good one")
+    assert (list(tmp_path.iterdir()), file.read_bytes()) == ([file], good)
 
     backup = write_backup(file, iter([whole[:100], whole[100:]]))
 
@@ -121,7 +121,7 @@ def fail_folder_sync(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
 @pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOTSUP, errno.EACCES])
 def test_a_backup_succeeds_in_a_folder_that_has_no_sync(tmp_path, monkeypatch, code):
     file, whole = tmp_path / "lock.backup", backup_of("lock")
-    file.write_bytes(b"yesterday")
+    file.write_bytes(backup_of("lock", index=98))
     fail_folder_sync(monkeypatch, code)
 
     write_backup(file, [whole])

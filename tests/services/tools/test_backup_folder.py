@@ -167,7 +167,7 @@ def test_overlapping_commands_do_not_delete_each_others_backups(tmp_path, tmp_pa
     def back_up():
         assert run("backup", "--keep", "1", tmp_path).exit_code == 0
 
-    def take_backup(context, group, target, address):
+    def take_backup(context, group, target, **options):
         if target == slow:
             back_up()
         target.write_bytes(archive_of())
@@ -188,6 +188,6 @@ def test_retention_keeps_a_backup_with_a_group_that_the_new_one_lacks(tmp_path):
     old.write_bytes(archive_of())
     new.write_bytes(archive_of(["lock"]))
 
-    with pytest.raises(ClusterError, match=r"also has cache\.backup, queue\.backup"):
+    with pytest.raises(ClusterError, match="also has cache, queue"):
         delete_older(new, keep=1, earlier=[old])
     assert old.exists()

@@ -1,14 +1,16 @@
 """Tests offline backups from the data directory of a stopped node. The directory must stay unchanged."""
 
 import os
+from dataclasses import replace
 
 import pytest
 
 from mufakat_server.common.wire import pack
+from mufakat_server.raft.admission.group_identity import founded_group_id
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Entry, EntryKind, HardState, SnapshotMeta
 from mufakat_server.raft.storage import open_storage
-from mufakat_server.raft.storage.backup import backup_chunks, verify_backup
+from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead, backup_chunks, verify_backup
 from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError
 from mufakat_server.services.tools.launcher.recovery.backups import back_up_disk
 from mufakat_server.services.tools.offline.restore import load_backup
@@ -39,6 +41,28 @@ def test_the_backup_includes_the_snapshot_and_all_later_entries(group, snapshot_
     machine = restored(group, backup_chunks(file))
     assert list(machine.snapshot()) == list(applied(group, entries).snapshot())
     assert load_backup(file).index > last.index
+
+
+@pytest.mark.parametrize(
+    ("group_id", "ahead", "problem"),
+    [
+        (MEMBERS.group_id, 0, ""),
+        (MEMBERS.group_id, 1, "has a later state of lock"),
+        (founded_group_id(), 0, "earlier group identity"),
+    ],
+    ids=["same state", "later state", "other identity"],
+)
+def test_a_disk_replaces_no_backup_that_has_more_data(tmp_path, group_id, ahead, problem):
+    write_disk(tmp_path / "data" / "lock", "lock")
+    file, last = tmp_path / "a.backup", entries_of("lock")[-1]
+    meta = SnapshotMeta(last.index + ahead, TERM, last.time_ms, replace(MEMBERS, group_id=group_id))
+    before = b"".join(BackupEncoder(BackupHead(1, "lock", "node1", "0.1.0"), meta).pieces([]))
+    file.write_bytes(before)
+
+    result = run("backup", "--data-dir", tmp_path / "data", file)
+
+    assert (result.exit_code, file.read_bytes() == before) == ((3, True) if problem else (0, False))
+    assert problem in told(result)
 
 
 def test_the_output_names_the_node_and_warns_that_only_one_disk_was_read(tmp_path):
@@ -78,7 +102,7 @@ def test_a_wrong_group_is_a_usage_error(tmp_path):
     assert not file.exists()
 
     assert back_up_disk(data, "queue", file)[0].head.group == "queue"
-    assert back_up_disk(tmp_path / "copy", "lock", file)[0].head.group == "lock"
+    assert back_up_disk(tmp_path / "copy", "lock", tmp_path / "lock.backup")[0].head.group == "lock"
     assert back_up_disk(data / "queue.damaged-20260131T120000", "", file)[0].head.group == "queue"
 
 

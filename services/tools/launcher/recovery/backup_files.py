@@ -22,6 +22,7 @@ from mufakat_server.raft.storage.files import RealFiles, sync_descriptor
 
 from ..errors import ClusterError, UsageError, reason
 from .backup_archive import verify_all
+from .backup_folder import check_replacement
 from .temporary_files import delete_abandoned, in_use, name_of
 
 #: The effects of a restore on each group.
@@ -70,8 +71,12 @@ def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
     return write_verified(file, lambda output: output.writelines(pieces))[0]
 
 
-def write_verified(file: Path, write: Callable[[BinaryIO], None]) -> list[Backup]:
-    """Lets `write` fill a temporary file with a backup or an archive, verifies it, and renames it to `file`."""
+def write_verified(file: Path, write: Callable[[BinaryIO], None], *, may_lag: bool = False) -> list[Backup]:
+    """Lets `write` fill a temporary file with a backup or an archive, verifies it, and renames it to `file`.
+
+    Raises:
+        Conflict: see `check_replacement`, which also explains `may_lag`.
+    """
     with replacing(file) as output:
         write(output)
         output.flush()
@@ -79,6 +84,7 @@ def write_verified(file: Path, write: Callable[[BinaryIO], None]) -> list[Backup
             backups = verify_all(Path(output.name))
         except StorageError as error:
             raise ClusterError(f"The backup is incomplete: {error}. Nothing was written; try again.") from error
+        check_replacement(file, backups, may_lag=may_lag)
     return [replace(each, path=file) for each in backups]
 
 

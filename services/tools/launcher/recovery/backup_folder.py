@@ -2,11 +2,13 @@
 
 Nodes that have lost all disks may create a new, empty group with another identity. Its backups must not replace those
 of the lost data. So the last backup of an earlier identity is *protected*, unless a group was restored from it.
+`check_replacement` gives a single file the same protection.
 """
 
 import re
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -101,7 +103,7 @@ def delete_older(newest: Path, keep: int, earlier: Collection[Path]) -> None:
         spared.add(each)
     surplus = [each for each in others[: max(0, len(others) - keep + 1)] if each not in spared]
     for each in surplus:
-        if lacking := member_spans(each).keys() - member_spans(newest).keys():
+        if lacking := _group_ids(each).keys() - _group_ids(newest).keys():
             raise ClusterError(
                 f"{newest} was written, but no older backup was deleted: {each} also has "
                 f"{', '.join(sorted(lacking))}. Move that file away if the group no longer exists."
@@ -109,6 +111,43 @@ def delete_older(newest: Path, keep: int, earlier: Collection[Path]) -> None:
     for each in (*surplus, *_outdated_incomplete(newest)):
         each.unlink(missing_ok=True)
         echo(f"{each} was deleted.")
+
+
+def check_replacement(file: Path, backups: Sequence[Backup], *, may_lag: bool) -> None:
+    """Raises Conflict if `file` may have data that the new `backups` lack.
+
+    Args:
+        may_lag: the backups come from one disk, which may be older than `file`.
+    """
+    # A script may have created an empty file with `mktemp`.
+    if not file.exists() or not file.stat().st_size:
+        return
+    old, new = _group_ids(file), {each.head.group: each.meta.configuration.group_id for each in backups}
+    verify = cache(verify_all)
+    if not old:
+        problem = f"{file} cannot be read as a backup, and may have other data."
+    elif lacking := old.keys() - new.keys():
+        problem = f"{file} also has {', '.join(sorted(lacking))}."
+    elif lost := [each for group in new for each in _last_backups(group, new[group], {file: old}, verify)]:
+        problem = f"{' '.join(_describe(lost))} The cluster may have lost that data."
+    elif may_lag and (newer := _newer_groups(file, backups)):
+        problem = f"{file} has a later state of {', '.join(newer)} than this disk."
+    else:
+        return
+    raise Conflict(f"No backup was written: {problem} Choose another FILE, or delete that one if you do not need it.")
+
+
+def _newer_groups(file: Path, backups: Sequence[Backup]) -> list[str]:
+    """Returns the groups of `file` that are further in the same log. A damaged file has none."""
+    new = {(each.head.group, each.meta.configuration.group_id): each.meta for each in backups}
+    with suppress(StorageError):
+        return [
+            old.head.group
+            for old in verify_all(file)
+            if (meta := new.get((old.head.group, old.meta.configuration.group_id)))
+            and (old.meta.term, old.meta.index) > (meta.term, meta.index)
+        ]
+    return []
 
 
 def _protected(newest: Path) -> list[_LastBackup]:
@@ -170,7 +209,8 @@ def _outdated_incomplete(newest: Path) -> Iterator[Path]:
 def _group_ids(archive: Path) -> dict[str, str]:
     """Returns the identity of each group. The result is empty if the archive cannot be read."""
     try:
-        return dict(backup_group_id(archive, span) for span in member_spans(archive).values())
+        spans = member_spans(archive).values() or [range(archive.stat().st_size)]
+        return dict(backup_group_id(archive, span) for span in spans)
     except (StorageError, PermissionError, FileNotFoundError):
         return {}
 

@@ -7,7 +7,7 @@ which may differ from the committed state. The directory is not modified, and no
 import http.client
 import json
 import time
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
@@ -32,7 +32,7 @@ from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError, UsageError, reason
 from ..inspection.waiting import find_during_election
 from ..node_client import NodeClient
-from ..printing import ProgressLine, showing, warn
+from ..printing import ProgressLine, showing
 from ..resolver import SURVEY_SECONDS, Reached, known_groups, reach, remote_of, survey
 from .backup_archive import write_archive
 from .backup_files import check_target, write_backup, write_verified
@@ -66,7 +66,9 @@ class _GroupFailed(ClusterError):
         self.problem = problem
 
 
-def take_backup(context: LauncherContext, group: str, file: Path | BinaryIO, *, address: str = "") -> list[Backup]:
+def take_backup(
+    context: LauncherContext, group: str, file: Path | BinaryIO, *, address: str = "", without: Collection[str] = ()
+) -> list[Backup]:
     """Downloads a backup of `group`, or an archive of all groups if `group` is empty.
 
     A file is verified and written atomically. A stream cannot be read again, so the result is then empty.
@@ -74,12 +76,14 @@ def take_backup(context: LauncherContext, group: str, file: Path | BinaryIO, *, 
 
     Args:
         address: host:port of some nodes. If empty, the cluster is found as `remote_of` describes.
+        without: the groups that an archive omits.
     """
     if isinstance(file, Path):
         check_target(file)
     began = time.monotonic()
     remote = remote_of(context.home, context.environ, address)
-    groups, find = _remote_sources(remote, group) if remote else _local_sources(context.require_backend(), group)
+    groups = [group] if group else [name for name in GROUPS if name not in without]
+    find = _remote_sources(remote, groups, group) if remote else partial(_ready_member, context.require_backend())
     try:
         sources = {name: find(name) for name in groups}
         backups = _download_all(sources, file, is_archive=not group)
@@ -142,7 +146,9 @@ def _download_all(sources: Mapping[str, _Source], file: Path | BinaryIO, *, is_a
         return _write(file, downloads, is_archive=is_archive)
 
 
-def _write(file: Path | BinaryIO, groups: Mapping[str, Iterable[bytes]], *, is_archive: bool) -> list[Backup]:
+def _write(
+    file: Path | BinaryIO, groups: Mapping[str, Iterable[bytes]], *, is_archive: bool, may_lag: bool = False
+) -> list[Backup]:
     def write(output: BinaryIO) -> None:
         if is_archive:
             write_archive(output, groups)
@@ -151,13 +157,13 @@ def _write(file: Path | BinaryIO, groups: Mapping[str, Iterable[bytes]], *, is_a
                 output.write(piece)
 
     if isinstance(file, Path):
-        return write_verified(file, write)
+        return write_verified(file, write, may_lag=may_lag)
     write(file)
     file.flush()
     return []
 
 
-def _remote_sources(remote: Sequence[NodeClient], group: str) -> tuple[Sequence[str], _Find]:
+def _remote_sources(remote: Sequence[NodeClient], groups: Sequence[str], group: str) -> _Find:
     """Prefers the given addresses. Other nodes serve the groups for which none of these is ready."""
     try:
         nodes = reach(remote)
@@ -165,32 +171,26 @@ def _remote_sources(remote: Sequence[NodeClient], group: str) -> tuple[Sequence[
         if not group:
             raise ClusterError(f"No backup was written. {error}") from error
         # A proxy may pass on nothing but the download, which has its own error messages.
-        return [group], lambda _: _Source(remote[0])
-    groups = [group] if group else [name for name in GROUPS if name in known_groups(nodes)]
+        return lambda _: _Source(remote[0])
     if not all(any(each.report.is_ready(name) for each in nodes) for name in groups):
         nodes = survey(remote, nodes)
-    if not group and (unknown := [name for name in GROUPS if name not in groups]):
-        warn(f"the backup lacks {' and '.join(unknown)}. If other nodes host that, add them to `--node`.")
 
     def find(name: str) -> _Source:
         hosts = [each for each in nodes if name in each.report.hosted]
         hosts.sort(key=lambda each: not each.report.is_ready(name))
         if not hosts and not group:
-            raise _GroupFailed(name, f"no node of `{name}` responds. Add one to `--node`.")
+            unless = "" if name in known_groups(nodes) else f" If the cluster has none, add `--without {name}`."
+            raise _GroupFailed(name, f"no node of `{name}` responds. Add one to `--node`.{unless}")
         # A node that is not ready waits for an election, or explains the problem.
         return _Source.of((hosts or nodes)[0], hosts)
 
-    return groups, find
+    return find
 
 
 def download_backup(sender: NodeClient, group: str, file: Path) -> Backup:
     """Writes a verified copy of a group to `file`. The node does not count it as a backup."""
     with closing(_download(sender, group, is_recorded=False)) as pieces:
         return write_backup(file, pieces)
-
-
-def _local_sources(backend: Backend, group: str) -> tuple[Sequence[str], _Find]:
-    return [group] if group else backend.topology.groups(), partial(_ready_member, backend)
 
 
 def _ready_member(backend: Backend, group: str) -> _Source:
@@ -283,7 +283,7 @@ def back_up_disk(root: Path, group: str, file: Path | BinaryIO, *, node: str = "
         folders = group_folders(root, group)
     with ExitStack() as stack:
         groups = {name: stack.enter_context(closing(pieces(name, folder))) for name, folder in folders.items()}
-        return _write(file, groups, is_archive=len(groups) > 1)
+        return _write(file, groups, is_archive=len(groups) > 1, may_lag=True)
 
 
 def _pieces(disk: "Disk", node: str) -> Generator[bytes, None, None]:
