@@ -26,11 +26,10 @@ from mufakat_server.services.base.api.operation import Kind
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.chaos.clients.campaign import PAUSE_SECONDS_MAX, stop
 from tests.chaos.clients.programs import documented_file
-from tests.chaos.clients.proxies import NGINX_FILE, PROXIES, Proxy, running_proxy
+from tests.chaos.clients.proxies import NGINX_FILE, PROXIES, TOKEN, Proxy, running_proxy
 from tests.cluster.tools import NODES, Cluster, call, frozen, running_cluster, wait_raised, wait_until
 from tests.library.blocking import pool_of, warm_up, without_the_loop
 
-TOKEN = "and-this-as-well"
 AUTHORIZED = {"Authorization": f"Bearer {TOKEN}"}
 #: Longer than each timeout with which a proxy detects a frozen node.
 QUIET_SECONDS = 5
@@ -43,7 +42,7 @@ def with_nodes(test: Any) -> Any:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {
-        "MUFAKAT_AUTH_TOKENS": f"admin:change-this-too,client:{TOKEN}",
+        "MUFAKAT_AUTH_TOKENS": f"admin:token-of-the-admin,client:{TOKEN}",
         # Repeated freezes raise the election timeout, so one test would lengthen the pauses of the next.
         "MUFAKAT_ELECTION_TIMEOUT_LIMIT_MS": "1000",
     }

@@ -1,6 +1,6 @@
 """Runs nginx or HAProxy on loopback, with the configurations of docs/operate/proxies.md.
 
-Only addresses, ports and the paths of certificates are replaced.
+Only addresses, ports, the token and the paths of certificates are replaced.
 """
 
 import os
@@ -23,6 +23,8 @@ from tests.tls import Authority
 
 PROXIES = ("nginx", "HAProxy")
 NGINX_FILE, HAPROXY_FILE = "/etc/nginx/conf.d/mufakat.conf", "/etc/haproxy/haproxy.cfg"
+#: The token of HAProxy's check of the Redis ports.
+TOKEN = "token-of-the-proxy"
 
 #: Replaces Debian's nginx.conf, which uses the machine's folders. Two workers show whether they share failures.
 NGINX_MAIN = """
@@ -91,7 +93,7 @@ def _configure_nginx(proxy: Proxy, cluster: Cluster, folder: Path) -> list[str]:
 def _configure_haproxy(proxy: Proxy, cluster: Cluster, folder: Path) -> list[str]:
     """Writes the configuration, and returns the arguments of the command."""
     local = {":443": f"127.0.0.1:{proxy.port}", ":6379": f"127.0.0.1:{proxy.redis_port}", "/etc/ssl": str(folder)}
-    local[":7999"] = f":{free_port()}"
+    local |= {":7999": f":{free_port()}", "<CLIENT_TOKEN>": TOKEN}
     local |= _nodes_at(8000, cluster.ports()) | _nodes_at(6380, redis_ports(cluster).values())
     (folder / "haproxy.cfg").write_text(_replaced(documented_file(HAPROXY_FILE), local))
     return ["-db", "-f", str(folder / "haproxy.cfg")]
