@@ -12,6 +12,7 @@ _LARGER = "A value of 1.2 MB was rejected, and is now stored. MUFAKAT_VALUE_BYTE
 _HELP_ONLY = "The help now shows the default that nodes use. With only a maximum set, the minimum is still 400."
 _FOLLOWS = "An unset `max_bytes` now follows the disk limit of the group, which is higher."
 _CUT = "A pipe got the first rows of a list, with no sign of the others. It now gets all, and a terminal as before."
+_PUBLIC = "Everyone knew the default secret of the Compose files. The nodes now generate one."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
@@ -81,6 +82,11 @@ CORRECTED: dict[str, str] = {
     '34a1b20.redis_protocol: LPUSH list 1:  was "-ERR", and is ":1"': _SUPPORTED,
     '34a1b20.redis_protocol: HSET hash a 1:  was "-ERR", and is ":1"': _SUPPORTED,
     '34a1b20.redis_protocol: SELECT 1:  was "-ERR", and is "+OK"': _SUPPORTED,
+    **{
+        f'{release}: .{file}.variables.MUFAKAT_CLUSTER_SECRET was "not-a-secret-set-one-of-your-own"': _PUBLIC
+        for release in since("fc3f489", through="eca1a505")
+        for file in ("docker-compose.yml", "docker-compose.combined.yml")
+    },
     f"fc3f489: .docker-compose.combined.yml{_BASE_IMAGE}": _BASE,
     f"fc3f489: .docker-compose.yml{_BASE_IMAGE}": _BASE,
     f"a6f0564: .docker-compose.combined.yml{_BASE_IMAGE}": _BASE,
