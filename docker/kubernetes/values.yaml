@@ -24,10 +24,9 @@ asleep: false
 settings: {}
 
 # A Secret with MUFAKAT_CLUSTER_SECRET, and with MUFAKAT_AUTH_TOKENS or MUFAKAT_AUTH_TOKENS_FILE. By default, the chart
-# generates one. Set this with Argo CD or `helm template`, which would generate other secrets each time.
+# generates one in a hook. Set this with `--no-hooks`, and with Argo CD or `helm template`, which would generate other
+# secrets each time.
 existingSecret: ""
-# Recommended: `helm rollback` then leaves the generated Secret as it is. The installation must run its hooks.
-protectSecret: false
 
 # It cannot change later. docs/operate/kubernetes.md explains how to enlarge the volumes.
 storage:

@@ -163,11 +163,11 @@ def test_defaults_of_a_released_chart_give_the_same_resources(tmp_path):
     assert chart(values, folder=folder) == chart(values)
 
 
-@pytest.mark.parametrize(("values", "hook"), [("protectSecret=true", "pre-install,pre-upgrade"), ("", None)])
-def test_rollback_applies_no_protected_secret(values, hook):
+@pytest.mark.parametrize("values", ["", "protectSecret=false", "protectSecret=true"])
+def test_rollback_never_applies_the_secret(values):
     (secret,) = of_kind(chart(values), "Secret").values()
 
-    assert secret["metadata"]["annotations"].get("helm.sh/hook") == hook
+    assert secret["metadata"]["annotations"]["helm.sh/hook"] == "pre-install,pre-upgrade"
 
 
 @pytest.mark.parametrize(

@@ -39,6 +39,6 @@ def other():
 def loaded():
     """Yields a cluster of the chart's default topology under load. Each test leaves it with three ready pods."""
     with new_namespace() as namespace:
-        namespace.install("--set", "protectSecret=true")
+        namespace.install()
         namespace.start_load("http://mufakat:8000")
         yield namespace

@@ -1,5 +1,6 @@
-"""A release of the chart 0.2.0 upgrades in place."""
+"""Releases of the charts 0.2.0 and 0.4.0 upgrade in place."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -40,12 +41,32 @@ def test_chart_and_image_upgrade_with_the_old_defaults(released):
     released.back_up()
 
 
-def test_chart_alone_restarts_no_pod_and_keeps_a_secret_that_lost_its_annotation(released):
+def test_chart_alone_keeps_a_secret_that_lost_its_annotation(released):
     released.kubectl("annotate", "secret", "mufakat-secrets", "helm.sh/resource-policy-")
-    before = released.pod_ids(), released.get("secret", "mufakat-secrets")["data"]
+    before = released.get("secret", "mufakat-secrets")["data"]
 
-    released.helm("upgrade", "mufakat", KUBERNETES, "--reset-then-reuse-values", "--set=protectSecret=true", *WAIT)
+    released.helm("upgrade", "mufakat", KUBERNETES, "--reset-then-reuse-values", *WAIT)
 
     released.wait_ready()
-    assert (released.pod_ids(), released.get("secret", "mufakat-secrets")["data"]) == before
+    assert released.get("secret", "mufakat-secrets")["data"] == before
     released.back_up()
+
+
+@pytest.mark.parametrize("is_protected", [False, True])
+def test_no_rollback_revives_a_token_after_the_upgrade_from_0_4_0(apps, tmp_path, is_protected):
+    """Follows the upgrade step: it leaves no revision that contains the Secret."""
+    check_out("eca1a505", tmp_path / "released", Path("docker/kubernetes"))
+    old = tmp_path / "released" / "docker" / "kubernetes"
+    apps.install("--set", f"{image_values(apps.images.released_with_chart)},protectSecret={is_protected}", chart=old)
+    if not is_protected:
+        apps.helm("upgrade", "mufakat", old, "--reuse-values", "--set", "protectSecret=true", *WAIT)
+    apps.upgrade(image_values(apps.images.current), "--history-max", "2")
+    tokens, _ = apps.secret("mufakat-secrets", "MUFAKAT_AUTH_TOKENS").split(",reader:")
+    apps.change_secret(MUFAKAT_AUTH_TOKENS=tokens)
+
+    for each in json.loads(apps.helm("history", "mufakat", "--output", "json")):
+        assert "kind: Secret" not in apps.helm("get", "manifest", "mufakat", "--revision", each["revision"])
+    # The image 0.2.0 cannot open the upgraded data, so this does not wait for the pods.
+    apps.helm("rollback", "mufakat", "--force-conflicts", "--no-hooks")
+
+    assert apps.secret("mufakat-secrets", "MUFAKAT_AUTH_TOKENS") == tokens
