@@ -1,6 +1,7 @@
 """The Helm chart with Argo CD's order of steps, quotas, assigned user ids and scheduling rules."""
 
 import json
+from secrets import token_hex
 
 import pytest
 import yaml
@@ -29,7 +30,8 @@ def test_hook_of_argo_cd_passes_before_the_first_sync_and_fails_if_all_nodes_are
 
     # DNS has cached the missing names of the first namespace.
     manifests = render(other, "tls.enabled=false")
-    other.kubectl("create", "secret", "generic", "own", f"--from-literal=MUFAKAT_CLUSTER_SECRET={'s' * 32}")
+    values = (f"MUFAKAT_CLUSTER_SECRET={token_hex(32)}", f"MUFAKAT_AUTH_TOKENS=admin:{token_hex(16)}")
+    other.kubectl("create", "secret", "generic", "own", *(f"--from-literal={each}" for each in values))
     other.apply(of_kind(manifests, "Service")["mufakat"])
     end, log = run_hook(other, manifests)
     assert end == "failed" and "Nothing was changed" in log

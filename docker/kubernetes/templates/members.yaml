@@ -15,7 +15,10 @@ They connect with the new settings. So they also refuse a switch of TLS that ski
 {{- $hosts := (include "mufakat.settings" $ | fromYaml).MUFAKAT_ALLOWED_HOSTS | default "" }}
 {{- $_ := set $check "name" "settings" }}
 {{- $_ := set $check "command" (list "mufakat" "serve" "--check" "--node-id" (print (first $sets).name "-0")) }}
-{{- $_ := set $check "env" (append $check.env (dict "name" "MUFAKAT_ALLOWED_HOSTS" "value" $hosts)) }}
+{{- /* The pods listen on all addresses, which a node without tokens refuses. */}}
+{{- $_ := set $check "env" (concat $check.env (list
+  (dict "name" "MUFAKAT_ALLOWED_HOSTS" "value" $hosts)
+  (dict "name" "MUFAKAT_LISTEN_HOST" "value" "0.0.0.0"))) }}
 {{- $_ := set $pod.spec "initContainers" (list $check) }}
 
 {{- /*
