@@ -154,10 +154,12 @@ def node_config(settings: Settings, group: str, leases: ReadLeases = NO_LEASES) 
 
 
 def join_settings(settings: Settings, group: str, *, has_shared_folder: bool) -> JoinSettings:
+    listed = [*settings.initial_members | settings.added_addresses]
     return JoinSettings(
         address=settings.address_of(settings.node_id),
         founders=initial_addresses(settings),
         added=settings.added_addresses,
+        undeployed=frozenset(listed[settings.node_count or len(listed) :]),
         joins=settings.join,
         bootstrap=settings.bootstrap,
         joins_itself=settings.join_as is not None or settings.replace_empty,

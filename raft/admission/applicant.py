@@ -1,6 +1,6 @@
 """The state machine by which a node creates its group, or gets its disk into an existing one.
 
-    empty ──enough initial members reply `EMPTY`──> founder ──the first entry is committed──> member
+    empty ───the configured nodes reply `EMPTY`───> founder ──the first entry is committed──> member
       │                                                │                                      │   ^
       └────────evidence of the group──> joining <──────┴─────────────────the reply `REVERTED`─┘   │
                                            └──its log contains the binding of its disk────────────┘
@@ -44,8 +44,10 @@ class JoinSettings:
     address: str
     #: The addresses of the initial voters of a new group, including this node if it is one of them.
     founders: Mapping[NodeId, str]
-    #: Further nodes that may be members. They need not reply, but their data prevents a new group.
+    #: Further nodes that may be members. Their data prevents a new group.
     added: Mapping[NodeId, str] = field(default_factory=dict)
+    #: The nodes of `added` that are not deployed. They are asked too, but need not reply.
+    undeployed: frozenset[NodeId] = frozenset()
     #: If True, this node never creates a new group.
     joins: bool = False
     #: Who must reply `EMPTY` before a new group: `all` nodes, or a `majority` of the founders. With `backup`, only a
@@ -172,8 +174,9 @@ class Applicant:
             return reasons.backup_needs(silent) if silent else reasons.WAITS_FOR_BACKUP
         if settings.joins or id not in settings.founders:
             return reasons.NO_LEADER_YET if silent else reasons.JOIN_FORBIDS
-        if settings.bootstrap == "all" and silent:
-            return reasons.all_needed(silent)
+        if settings.bootstrap == "all":
+            silent = sorted({*silent, *(settings.added.keys() - settings.undeployed - replies.keys() - {id})})
+            return reasons.all_needed(silent) if silent else ""
         needed, running = quorum_size(len(settings.founders)), len(settings.founders) - len(silent)
         if running < needed:
             return reasons.majority_needed(sorted(settings.founders), needed=needed, running=running)

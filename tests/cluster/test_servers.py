@@ -26,7 +26,7 @@ def acquire(servers, id, key):
 
 
 def test_commands_find_the_cluster_and_change_its_members(tmp_path):
-    with Servers(tmp_path, groups="lock", bootstrap="all") as servers:
+    with Servers(tmp_path, groups="lock") as servers:
         servers.start(*FIRST)
         servers.wait_ready(*FIRST)
         three, four = servers.listed(*FIRST), servers.listed(*FIRST, "n4")

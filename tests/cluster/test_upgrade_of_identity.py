@@ -27,7 +27,7 @@ def commands(tmp_path_factory):
 
 @pytest.fixture
 def servers(tmp_path):
-    with Servers(tmp_path, groups="queue", join_as="") as made:
+    with Servers(tmp_path, groups="queue", join_as="", bootstrap="majority") as made:
         yield made
 
 

@@ -11,6 +11,7 @@ import tempfile
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
+from secrets import token_hex
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ import yaml
 
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.loading import load_settings
+from mufakat_server.raft.host_settings import join_settings
 from tests.cluster.tools import ROOT
 from tests.helpers import code_blocks
 
@@ -36,7 +38,9 @@ OWN_ASLEEP = OWN + _asleep
 OWN_WATCHING = _watching
 
 Manifest = dict[str, Any]
-SECRETS = {"mufakat-secrets": {"MUFAKAT_CLUSTER_SECRET": "a secret of many letters"}}
+SECRETS = {
+    "mufakat-secrets": {"MUFAKAT_CLUSTER_SECRET": token_hex(32), "MUFAKAT_AUTH_TOKENS": f"admin:{token_hex(16)}"}
+}
 #: The oldest Kubernetes that supports all used features (1.25 ignores `nodeTaintsPolicy`), and a recent version.
 VERSIONS = ("1.26", "1.34")
 
@@ -144,3 +148,12 @@ def settings_of(manifests: tuple[Manifest, ...], name: str, number: int, **confi
     command = template["spec"]["containers"][0]["command"]
     printed = subprocess.check_output([*command[: command.index("mufakat")], "env"], env=environ, text=True)
     return load_settings(dict(line.split("=", 1) for line in printed.splitlines()))
+
+
+def awaited_pods(manifests: tuple[Manifest, ...], name: str) -> list[int]:
+    """Returns the numbers of the pods that must reply before the StatefulSet's first pod creates a group."""
+    settings = settings_of(manifests, name, 0)
+    joining = join_settings(settings, settings.groups[0], has_shared_folder=False)
+    assert joining.bootstrap == "all"
+    awaited = {*joining.founders, *joining.added} - joining.undeployed
+    return sorted(int(id.removeprefix(f"{name}-")) for id in awaited)

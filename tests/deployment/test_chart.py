@@ -11,7 +11,7 @@ import yaml
 
 from mufakat_server.common.settings.config import SETTINGS
 from tests.cluster.tools import ROOT
-from tests.deployment.manifests import KUBERNETES, VERSIONS, of_kind, rendered, settings_of
+from tests.deployment.manifests import KUBERNETES, VERSIONS, awaited_pods, of_kind, rendered, settings_of
 from tests.released.checkout import check_out
 
 HELM = shutil.which("helm") or shutil.which("helm", path=ROOT / "build" / "helm" / "bin")
@@ -69,6 +69,8 @@ def test_helm_can_take_over_the_resources_of_kustomize(topology):
     """Kubernetes rejects a change of these fields, and other differences would be a drift."""
     ours, theirs = chart(f"topology={topology}"), rendered(topology)
 
+    for name, each in of_kind(theirs, "ConfigMap").items():
+        assert of_kind(ours, "ConfigMap")[name]["data"] == each["data"]
     for kind in ("Service", "PodDisruptionBudget", "NetworkPolicy"):
         for name, each in of_kind(theirs, kind).items():
             assert of_kind(ours, kind)[name]["spec"] | {"type": 0} == each["spec"] | {"type": 0}
@@ -111,6 +113,21 @@ def test_only_a_changed_setting_or_image_restarts_the_pods():
         return node_pod(chart(values))
 
     assert pods("replicas=3") == pods("replicas=5,repair=true") != pods("settings.MUFAKAT_LOG_LEVEL=debug")
+
+
+@pytest.mark.parametrize(
+    ("values", "counts"),
+    [
+        ("", {"shop-mufakat": 3}),
+        ("replicas=4", {"shop-mufakat": 4}),
+        ("topology=separated,queue.replicas=5", {"shop-mufakat-lock": 3, "shop-mufakat-queue": 5}),
+    ],
+)
+def test_new_group_needs_every_pod(values, counts):
+    manifests = chart(f"existingSecret=mufakat-secrets,{values}", "shop")
+
+    for name, count in counts.items():
+        assert awaited_pods(manifests, name) == [*range(count)]
 
 
 def test_numeric_tag_and_removed_mappings_are_accepted():

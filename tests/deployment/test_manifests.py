@@ -18,6 +18,7 @@ from tests.deployment.manifests import (
     OWN_ASLEEP,
     OWN_WATCHING,
     VERSIONS,
+    awaited_pods,
     of_kind,
     rendered,
     settings_of,
@@ -53,6 +54,27 @@ def test_pod_knows_its_id_and_the_founding_members(overlay):
             }
             assert settings.node_id == f"{name}-{number}"
             assert settings.join == (number > 2)
+
+
+@pytest.mark.parametrize(
+    ("overlay", "name", "count"), [("combined", "mufakat", 4), ("separated", "mufakat-queue", 5)]
+)
+def test_new_group_needs_every_pod_and_scaling_restarts_none(overlay, name, count):
+    own = f"resources: [../{overlay}]\nnamePrefix: a-\n"
+    three, more = rendered("three", own), rendered("more", f"{own}replicas: [{{name: {name}, count: {count}}}]")
+
+    for each, pods in of_kind(more, "StatefulSet").items():
+        assert pods["spec"]["template"] == of_kind(three, "StatefulSet")[each]["spec"]["template"]
+        assert awaited_pods(three, each) == [0, 1, 2]
+        assert awaited_pods(more, each) == [*range(count if each == f"a-{name}" else 3)]
+    # Kubernetes rejects a number in a ConfigMap.
+    assert of_kind(more, "ConfigMap")[f"a-{name}"]["data"] == {"replicas": str(count)}
+
+
+def test_new_group_needs_five_pods_if_their_number_is_unknown():
+    manifests = tuple(each for each in rendered("combined") if each["kind"] != "ConfigMap")
+
+    assert awaited_pods(manifests, "mufakat") == [0, 1, 2, 3, 4]
 
 
 @overlays

@@ -80,7 +80,7 @@ def test_waiting_pods_name_the_cause_and_the_job_removes_a_member_under_tls(apps
 
     apply(apps, tmp_path, "current", apps.images.current, "MUFAKAT_JOIN=true", *tls)
     wait_for(lambda: "MUFAKAT_JOIN forbids" in apps.kubectl("logs", "mufakat-0", code=None), "it names the cause")
-    apply(apps, tmp_path, "current", apps.images.current, "MUFAKAT_BOOTSTRAP=all", *tls)
+    apply(apps, tmp_path, "current", apps.images.current, *tls)
     apps.delete_pods(*apps.pods())
     apps.wait_ready()
 

@@ -19,7 +19,7 @@ def test_two_lost_volumes_create_no_new_group_while_the_survivor_is_away(apps):
     def both_say(text):
         return all(text in apps.kubectl("logs", f"mufakat-{number}", code=None) for number in (0, 1))
 
-    wait_for(lambda: both_say('no reply from: mufakat-2"'), "the empty pods wait for the survivor")
+    wait_for(lambda: both_say("no reply from: mufakat-2."), "the empty pods wait for the survivor")
     assert "no reply from: mufakat-2" in apps.mufakat("mufakat-0", "doctor", code=1)
     apps.kubectl("scale", "statefulset", "mufakat", "--replicas=3")
     wait_for(lambda: both_say("the group has no leader that could admit it"), "the survivor has replied")
@@ -58,3 +58,24 @@ def test_five_pods_keep_their_size_and_get_no_empty_majority(apps):
         return are_waiting
 
     wait_for(all_wait, "the three empty pods respond, and wait in all groups")
+
+
+def test_three_lost_volumes_create_no_new_group_while_the_added_pod_is_away(apps):
+    apps.install()
+    before = apps.pod_ids()
+    apps.upgrade("replicas=4")
+    apps.wait_ready(4)
+    assert before.items() < apps.pod_ids().items()
+    apps.kubectl("scale", "statefulset", "mufakat", "--replicas=3")
+    apps.wait_ready(3)
+
+    apps.lose_volumes(*before)
+
+    def all_say(text):
+        logs = [apps.kubectl("logs", pod, code=None) for pod in before]
+        assert not any("founded a new group" in log for log in logs)
+        return all(text in log for log in logs)
+
+    wait_for(lambda: all_say("no reply from: mufakat-3."), "the empty pods wait for the added one")
+    apps.kubectl("scale", "statefulset", "mufakat", "--replicas=4")
+    wait_for(lambda: all_say("the group has no leader that could admit it"), "the added pod has replied")

@@ -2,6 +2,7 @@
 # times.
 resources:
   - nodes.yaml
+  - size.yaml
   - services.yaml
   - protection.yaml
 configurations:

@@ -9,3 +9,7 @@ nameReference:
     fieldSpecs:
       - kind: StatefulSet
         path: spec/template/spec/containers/env/value
+# Makes the field `replicas` of a kustomization also change size.yaml.
+replicas:
+  - kind: ConfigMap
+    path: data/replicas

@@ -7,7 +7,7 @@ metadata:
 spec:
   serviceName: mufakat-peers
   replicas: 3
-  # A new cluster needs a majority of its nodes to become ready, so the pods must start in parallel.
+  # A new cluster needs all its nodes to become ready, so the pods must start in parallel.
   podManagementPolicy: Parallel
   # Updates restart one pod at a time, and wait until that pod is ready.
   updateStrategy:
@@ -135,11 +135,18 @@ spec:
                   name: mufakat-settings
                   key: MUFAKAT_ALLOWED_HOSTS
                   optional: true
-            # If the first three pods lose their volumes, the data of these prevents a new, empty cluster. The name
-            # begins with an underscore, because older images reject unknown settings.
+            # If the first three pods lose their volumes, the data of these prevents a new, empty cluster. The names
+            # begin with an underscore, because older images reject unknown settings.
             - name: _MUFAKAT_ADDED_NODES
               value: "$(SET)-3=$(SET)-3.$(PEERS).$(NAMESPACE).svc:8000,\
                 $(SET)-4=$(SET)-4.$(PEERS).$(NAMESPACE).svc:8000"
+            # A new cluster needs the reply of this many pods. Without the ConfigMap, it needs all five.
+            - name: _MUFAKAT_NODE_COUNT
+              valueFrom:
+                configMapKeyRef:
+                  name: mufakat
+                  key: replicas
+                  optional: true
             # Makes `mufakat` commands in the pod give their advice as kubectl commands.
             - name: _MUFAKAT_CALLER
               value: kubectl -n $(NAMESPACE)

@@ -70,6 +70,7 @@ An empty string removes a field. Null does too, but `--reuse-values` of Helm 3 f
 {{- $hosts := (include "mufakat.settings" $root | fromYaml).MUFAKAT_ALLOWED_HOSTS -}}
 {{- range $node.env -}}
 {{- if hasKey $variables .name }}{{ $_ := set . "value" (get $variables .name) }}{{ end -}}
+{{- if eq .name "_MUFAKAT_NODE_COUNT" }}{{ $_ := set .valueFrom.configMapKeyRef "name" $set.name }}{{ end -}}
 {{- if and $hosts (eq .name "MUFAKAT_ALLOWED_HOSTS") }}{{ $_ := set . "value" (print .value "," $hosts) }}{{ end -}}
 {{- if ne .name "MORE_ALLOWED_HOSTS" }}{{ $env = append $env . }}{{ end -}}
 {{- end -}}

@@ -21,6 +21,12 @@
 ---
 {{ toYaml $nodes }}
 
+{{- $size := $.Files.Get "base/size.yaml" | fromYaml }}
+{{- $_ := set $size "metadata" $metadata }}
+{{- $_ := set $size.data "replicas" (int $set.replicas | toString) }}
+---
+{{ toYaml $size }}
+
 {{- $services := splitList "\n---" ($.Files.Get "base/services.yaml") }}
 {{- $clients := first $services | fromYaml }}
 {{- $_ := set $clients "metadata" (merge (dict "annotations" ($.Values.service.annotations | default dict)) $metadata) }}

@@ -60,6 +60,18 @@ def test_two_lost_disks_while_the_survivor_is_unreachable(bootstrap, founds):
             assert "no leader that could admit it" in replica(world, "n1").condition.admission_problem
 
 
+def test_by_default_two_lost_disks_grant_no_lock_that_a_stopped_node_holds():
+    with lock_world() as world:
+        acquire(world, "n3")
+        world.nodes["n3"].kill()
+
+        wipe(world, "n1", "n2")
+        world.sleep(30)
+
+        assert world.leader("lock") is None
+        assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
+
+
 @pytest.mark.parametrize(
     ("variable", "value", "reason"),
     [
@@ -237,19 +249,58 @@ def test_founder_that_lost_power_before_its_first_write_votes_without_a_leader()
         assert not acquire(world, "n3", client_id="another")["ok"]
 
 
-def test_added_member_with_data_prevents_a_new_group():
+def add_fourth_member(world, node_count):
+    added = world.add_node()
+    added.variables["MUFAKAT_JOIN_AS"] = world.address("n4")
+    for node in world.nodes.values():
+        node.variables |= {"MUFAKAT_ADDED_NODES": f"n4={world.address('n4')}", "MUFAKAT_NODE_COUNT": node_count}
+    added.start()
+    wait_bound(world, 4)
+
+
+@pytest.mark.parametrize("node_count", ["0", "3", "4"])
+def test_added_member_with_data_prevents_a_new_group(node_count):
+    """`kubectl scale` adds a pod, but does not change the count."""
     with lock_world() as world:
-        added = world.add_node()
-        added.variables["MUFAKAT_JOIN_AS"] = world.address("n4")
-        added.start()
-        wait_bound(world, 4)
-        for node in world.nodes.values():
-            node.variables["MUFAKAT_ADDED_NODES"] = f"n4={world.address('n4')}"
+        add_fourth_member(world, node_count)
 
         wipe(world, "n1", "n2", "n3")
         world.sleep(10)
 
         assert "no leader that could admit it" in replica(world, "n1").condition.admission_problem
+
+
+@pytest.mark.parametrize("node_count", ["0", "4"])
+def test_silent_added_member_prevents_a_new_group_until_it_is_empty(node_count):
+    with lock_world() as world:
+        add_fourth_member(world, node_count)
+        world.nodes["n4"].kill()
+
+        wipe(world, "n1", "n2", "n3")
+        world.sleep(10)
+
+        for name in ("n1", "n2", "n3"):
+            assert not replica(world, name).condition.admitted
+            assert "no reply from: n4." in replica(world, name).condition.admission_problem
+        wipe(world, "n4")
+        wait_bound(world, 4)
+
+
+def test_node_beyond_the_count_need_not_reply():
+    with lock_world(added_nodes="n4=10.0.0.4:8000", node_count="3") as world:
+        wait_bound(world)
+
+        assert acquire(world, "n1")["ok"]
+
+
+def test_count_never_excuses_an_initial_member():
+    with lock_world(node_count="2") as world:
+        world.nodes["n3"].kill()
+
+        wipe(world, "n1", "n2")
+        world.sleep(10)
+
+        assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
 
 
 # A second group
