@@ -3,6 +3,7 @@
 import json
 import shutil
 import subprocess
+from base64 import b64decode
 from pathlib import Path
 
 import kubernetes_validate
@@ -10,9 +11,9 @@ import pytest
 import yaml
 
 from mufakat_server.common.settings.config import SETTINGS
-from tests.cluster.tools import ROOT
-from tests.deployment.manifests import KUBERNETES, VERSIONS, awaited_pods, of_kind, rendered, settings_of
-from tests.released.checkout import check_out
+from tests.cluster.tools import COMMAND, ROOT
+from tests.deployment.manifests import KUBERNETES, VERSIONS, awaited_pods, environment, of_kind, rendered, settings_of
+from tests.released.checkout import check_out, command_of
 
 HELM = shutil.which("helm") or shutil.which("helm", path=ROOT / "build" / "helm" / "bin")
 
@@ -185,6 +186,50 @@ def test_rollback_never_applies_the_secret(values):
     (secret,) = of_kind(chart(values), "Secret").values()
 
     assert secret["metadata"]["annotations"]["helm.sh/hook"] == "pre-install,pre-upgrade"
+
+
+def generated_secret():
+    (secret,) = of_kind(chart(""), "Secret").values()
+    return {key: b64decode(text).decode() for key, text in secret["data"].items()}
+
+
+def check_settings(command, manifests, container, secret):
+    """Runs `serve --check` with the variables of a container of the first pod, or of a Job."""
+    pod = {"spec": {"containers": [container], "enableServiceLinks": False}}
+    environ = environment(manifests, pod, "mufakat-0", namespace="apps", kept={"mufakat-secrets": secret})
+    environ.pop("MUFAKAT_DATA_DIR", None)
+    words = [*command, "serve", "--check", "--node-id", "mufakat-0"]
+    return subprocess.run(words, env=environ, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize(
+    ("values", "changed", "problem"),
+    [
+        ("", {}, ""),
+        ("", {"MUFAKAT_AUTH_TOKENS": ""}, "there are no tokens"),
+        ("settings.MUFAKAT_ALLOW_ANONYMOUS=true", {"MUFAKAT_AUTH_TOKENS": ""}, ""),
+        ("", {"MUFAKAT_CLUSTER_SECRET": "change-this-and-use-the-same-everywhere"}, "published example"),
+    ],
+    ids=["generated", "no tokens", "anonymous", "published"],
+)
+def test_job_before_an_upgrade_refuses_the_same_secrets_as_a_pod(values, changed, problem):
+    manifests, secret = chart(values, "mufakat", "--is-upgrade"), generated_secret() | changed
+    (check,) = of_kind(manifests, "Job")["mufakat-before-upgrade"]["spec"]["template"]["spec"]["initContainers"]
+
+    for container in (check, *containers(node_pod(manifests))):
+        done = check_settings(COMMAND, manifests, container, secret)
+
+        assert done.returncode == (2 if problem else 0) and problem in done.stderr, done.stderr
+
+
+def test_image_of_the_last_release_accepts_the_variables_of_a_pod(tmp_path):
+    check_out("eca1a505", tmp_path / "released")
+    manifests = chart("")
+    (node,) = containers(node_pod(manifests))
+
+    done = check_settings(command_of(tmp_path / "released"), manifests, node, generated_secret())
+
+    assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.parametrize(
