@@ -39,19 +39,23 @@ class Message(Struct):
     #: Number of deliveries of the message, including this delivery.
     delivery: int
     queue: str
+    #: Seconds to acknowledge or extend this delivery. Missing until all nodes support it.
+    visibility: float | UnsetType = UNSET
     headers: Raw | UnsetType = UNSET
     #: Earlier deliveries ended in a timeout or a disconnect. The message may crash consumers, so process it alone.
     suspect: bool | UnsetType = UNSET
 
 
 class Delivered(Answer, kw_only=True):
-    """One message. `receipt` identifies this delivery, and `delivery` is the delivery count, starting at 1."""
+    """One message. `receipt` identifies this delivery, and `delivery` is the delivery count, starting at 1.
+    `visibility` is the time to acknowledge or extend it, in seconds. It is missing until all nodes support it."""
 
     msg_id: str
     payload: Raw
     receipt: str
     delivery: int
     queue: str
+    visibility: float | UnsetType = UNSET
     headers: Raw | UnsetType = UNSET
     suspect: bool | UnsetType = UNSET
 
@@ -184,7 +188,8 @@ class Settings(Struct):
     max_dead: int
     max_dead_bytes: int
     dead_ttl: float | None
-    retry_delay: float
+    #: Null if the default backoff applies.
+    retry_delay: float | None
     retry_factor: float
     retry_delay_max: float
     dedup_window: float

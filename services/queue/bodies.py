@@ -212,8 +212,10 @@ class AckBatchBody(Struct, forbid_unknown_fields=True):
 
 class NackBody(Struct, forbid_unknown_fields=True):
     msg_id: MsgId
-    receipt: Receipt | None = None
-    delay: Annotated[Delay, Meta(description="0 uses the queue's `retry_delay`, if it has one")] = 0
+    receipt: Receipt
+    delay: Annotated[
+        Delay | None, Meta(description="default: the queue's backoff; 0: its `retry_delay` if set, otherwise none")
+    ] = None
     unseen: Annotated[bool, Meta(description="processing has not started; do not count this delivery")] = False
     reason: Reason = None
     hold: Hold = None
@@ -222,7 +224,7 @@ class NackBody(Struct, forbid_unknown_fields=True):
 
 class ExtendBody(Struct, forbid_unknown_fields=True):
     msg_id: MsgId
-    receipt: Receipt | None = None
+    receipt: Receipt
     visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
     consumed: Annotated[bool, Meta(description="attach a delivery from `queue.consume` to this connection")] = False
     last_attempt: Annotated[bool | None, Meta(description="if true, a timeout makes the message a dead letter")] = (
@@ -233,7 +235,7 @@ class ExtendBody(Struct, forbid_unknown_fields=True):
 
 class RejectBody(Struct, forbid_unknown_fields=True):
     msg_id: MsgId
-    receipt: Receipt | None = None
+    receipt: Receipt
     reason: Reason = None
     hold: Hold = None
     delay: Annotated[Delay, Meta(description="only with `hold`")] = 0

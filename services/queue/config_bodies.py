@@ -1,7 +1,7 @@
 """The request struct of `/queue/config`, and its conversion to a command."""
 
 from collections.abc import Container
-from typing import Annotated
+from typing import Annotated, Literal, TypeVar
 
 from msgspec import Meta, Struct
 
@@ -26,29 +26,38 @@ Concurrency = Annotated[int, Meta(ge=0, le=CONCURRENCY_MAX)]
 PerSecond = Annotated[float, Meta(ge=0, le=PER_SECOND_MAX)]
 Burst = Annotated[int, Meta(ge=0, le=BURST_MAX)]
 
+#: The value that unsets a setting. Null cannot do that, because it means no change.
+Default = Literal["default"]
+NumberT = TypeVar("NumberT", bound=float)
+
+#: The settings that accept `Default`, with their names in `QueueSettings`.
+_OPTIONAL = {"max_bytes": "max_bytes", "retry_delay": "retry_ms", "retry_delay_max": "retry_ms_max"}
 #: The settings that a request with `group` may have.
 _OF_A_GROUP = ("concurrency", "per_second", "burst", "paused")
 
 
 class ConfigBody(Struct, forbid_unknown_fields=True):
-    """Omitted settings do not change. A `message_ttl` or `dead_ttl` of 0 removes the time to live. With `group`,
-    only `concurrency`, `per_second`, `burst` and `paused` are allowed, and they apply to that message group."""
+    """Omitted settings do not change. The value `"default"` unsets a setting that accepts it. A `message_ttl` or
+    `dead_ttl` of 0 removes the time to live. With `group`, only `concurrency`, `per_second`, `burst` and `paused` are
+    allowed, and they apply to that message group."""
 
     queue: Name = QUEUE_DEFAULT
     visibility: Visibility | None = None
     max_deliveries: Annotated[int, Meta(ge=0, le=DELIVERIES_MAX_MAX)] | None = None
     max_messages: Annotated[int, Meta(ge=1, le=MESSAGES_PER_QUEUE_MAX)] | None = None
-    max_bytes: Annotated[int, Meta(ge=1, le=BYTES_PER_QUEUE_MAX)] | None = None
+    max_bytes: Annotated[int, Meta(ge=1, le=BYTES_PER_QUEUE_MAX)] | Default | None = None
     message_ttl: Delay | None = None
     paused: bool | None = None
     max_dead: Annotated[int, Meta(ge=0, le=MESSAGES_PER_QUEUE_MAX)] | None = None
     max_dead_bytes: Annotated[int, Meta(ge=0, le=BYTES_PER_QUEUE_MAX)] | None = None
     dead_ttl: Delay | None = None
-    retry_delay: Annotated[Delay | None, Meta(description="delay before the first redelivery")] = None
+    retry_delay: Annotated[
+        Delay | Default | None, Meta(description="delay before the first redelivery; 0: no backoff")
+    ] = None
     retry_factor: (
         Annotated[float, Meta(ge=1, le=RETRY_FACTOR_MAX, description="growth of the delay with each delivery")] | None
     ) = None
-    retry_delay_max: Annotated[Ttl | None, Meta(description="longest delay before a redelivery")] = None
+    retry_delay_max: Annotated[Ttl | Default | None, Meta(description="longest delay before a redelivery")] = None
     dedup_window: (
         Annotated[
             float, Meta(gt=0, le=DEDUP_WINDOW_MS_MAX / 1000, description="how long `window` reserves a `dedup_id`")
@@ -94,15 +103,15 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
         visibility_ms=milliseconds(body.visibility) or None,
         max_deliveries=body.max_deliveries,
         max_messages=body.max_messages,
-        max_bytes=body.max_bytes,
-        message_ttl_ms=None if body.message_ttl is None else milliseconds(body.message_ttl),
+        max_bytes=_number(body.max_bytes),
+        message_ttl_ms=_milliseconds(body.message_ttl),
         paused=body.paused,
         max_dead=body.max_dead,
         max_dead_bytes=body.max_dead_bytes,
         dead_ttl_ms=None if body.dead_ttl is None else milliseconds(body.dead_ttl),
-        retry_ms=None if body.retry_delay is None else milliseconds(body.retry_delay),
+        retry_ms=_milliseconds(body.retry_delay),
         retry_factor=body.retry_factor,
-        retry_ms_max=milliseconds(body.retry_delay_max) or None,
+        retry_ms_max=_milliseconds(body.retry_delay_max),
         dedup_window_ms=milliseconds(body.dedup_window) or None,
         dead_letter_queue=body.dead_letter_queue,
         labels=tuple(body.labels.items()) if body.labels else None,
@@ -112,7 +121,16 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
         group_concurrency=body.group_concurrency,
         group_per_second=body.group_per_second,
         group_burst=body.group_burst,
+        unset=tuple(stored for name, stored in _OPTIONAL.items() if getattr(body, name) == "default"),
     )
+
+
+def _number(value: NumberT | Default | None) -> NumberT | None:
+    return None if isinstance(value, str) else value
+
+
+def _milliseconds(seconds: float | Default | None) -> int | None:
+    return None if seconds is None or isinstance(seconds, str) else milliseconds(seconds)
 
 
 def _check_limits(body: ConfigBody) -> None:

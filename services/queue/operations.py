@@ -278,13 +278,17 @@ async def ack_batch(
 
 @queue.answers("queue.nack", post("/queue/nack"), names=_DELIVERY, refuses=WRITE, example=_ONE)
 async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | NotCurrent | NotKept:
-    """Requeue a message, immediately or after a `delay`.
+    """Requeue a message, after a backoff or a `delay`.
 
-    The message goes ahead of the other messages with the same priority. With `hold`, its message group or its queue
-    delivers nothing during the `delay`.
+    The default backoff is 0, 1, 2, 4 seconds and so on, up to 300. The message then goes ahead of the other messages
+    with the same priority. With `hold`, its message group or its queue delivers nothing during the `delay`.
     """
     asked = bodies.nack_of(body, _reason_of(call, body))
-    return to_answer(await _tracked(call, fit_reason(call, asked), asked), GivenBack, NotCurrent)
+    command = fit_reason(call, asked)
+    if body.delay is None and call.node().machine.version >= commands.Nack.FIELDS_SINCE["backs_off"]:
+        # `asked` lacks the flag, so that a retry after an upgrade counts as the same request.
+        command = msgspec.structs.replace(command, backs_off=True)
+    return to_answer(await _tracked(call, command, asked), GivenBack, NotCurrent)
 
 
 @queue.answers(

@@ -141,11 +141,12 @@ def test_a_renewal_overtakes_the_other_commands_of_its_client(run, renewal, coun
         token = (await client.ask("lock.acquire", hold))["token"]
         await client.queue("jobs").send("invoice")
         delivery = await client.ask("queue.deq", {"queue": "jobs"})
+        named = {"msg_id": delivery["msg_id"], "receipt": delivery["receipt"]}
         fill = await client.ask("cache.get", {"key": "report", "lease_ttl": 60})
         body, *command = {
             "lock.renew": ({**hold, "ttl": 60}, "lock.acquire", hold),
             "lock.renew_many": ({"locks": [{**hold, "token": token}], "ttl": 60}, "lock.acquire", hold),
-            "queue.extend": ({"msg_id": delivery["msg_id"]}, "queue.push", {"queue": "jobs", "payload": 1}),
+            "queue.extend": (named, "queue.push", {"queue": "jobs", "payload": 1}),
             "cache.renew": ({"key": "report", "lease": fill["lease"], "lease_ttl": 60}, "cache.incr", {"key": "n"}),
         }[renewal]
 

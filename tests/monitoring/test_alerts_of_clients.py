@@ -26,9 +26,14 @@ REQUESTS = {
 }
 
 
+def delivery(world, queue):
+    message = call(world, "/queue/deq", queue=queue)
+    return {"msg_id": message["msg_id"], "receipt": message["receipt"]}
+
+
 def reject_a_message(world, queue):
     call(world, "/queue/push", queue=queue, payload=1)
-    call(world, "/queue/reject", msg_id=call(world, "/queue/deq", queue=queue)["msg_id"])
+    call(world, "/queue/reject", **delivery(world, queue))
 
 
 def test_traffic_and_a_rolling_restart_fire_nothing():
@@ -242,7 +247,7 @@ def test_limits_are_named_instead_of_polling_consumers_but_a_stuck_group_is_no_l
         Skipping(world)
         for queue, hold in (("held", {"hold": "queue"}), ("ordinary", {})):
             call(world, "/queue/enq_batch", queue=queue, messages=[{"value": 1, "group": "a"}] * 2)
-            call(world, "/queue/nack", msg_id=call(world, "/queue/deq", queue=queue)["msg_id"], delay=7_200, **hold)
+            call(world, "/queue/nack", **delivery(world, queue), delay=7_200, **hold)
         call(world, "/queue/config", queue="slow", per_second=1 / 7_200)
         call(world, "/queue/enq_batch", queue="slow", messages=[{"value": 1}] * 2)
         stuck = alert("QueueWithoutConsumers", queue="ordinary")

@@ -114,6 +114,7 @@ def test_dead_letters_are_counted_wherever_they_are(cluster, panel):
     ask(port, "/queue/config", {"queue": "forwarding", "dead_letter_queue": "failed"})
     for queue in ("forwarding", "forwarding", "keeping"):
         ask(port, "/queue/push", {"queue": queue, "payload": 1})
-        ask(port, "/queue/reject", {"msg_id": ask(port, "/queue/deq", {"queue": queue})[1]["msg_id"]})
+        _, message = ask(port, "/queue/deq", {"queue": queue})
+        ask(port, "/queue/reject", {"msg_id": message["msg_id"], "receipt": message["receipt"]})
 
     until(lambda: panel("Dead letters") == 3)

@@ -145,7 +145,9 @@ MAKING_ROOM_SINCE = 17
 #: Queue: its first message moves a queue to the end of the order of queues, which decides the labels in metrics.
 USE_ORDER_SINCE = 18
 
-# Version 19.
+# Version 19. Queue: `Nack.backs_off`, `Configure.unset`.
+#: Queue: a delivery reports its visibility timeout, and a setting counts as set even if it has its stored default.
+BACKOFF_SINCE = 19
 #: Queue: only a limit that a user has set drops dead letters. Too many of them stop the sends of their queue.
 DEAD_KEPT_SINCE = 19
 #: Cache: the default policy evicts only copies. `Put.is_copy`, `PutMany.copies` and

@@ -9,9 +9,7 @@ from typing import Any
 
 from .redrive import policy_of
 
-_NO_ENCRYPTION = (
-    "Mufakat does not encrypt messages. Remove this attribute, and encrypt the disks instead."
-)
+_NO_ENCRYPTION = "Mufakat does not encrypt messages. Remove this attribute, and encrypt the disks instead."
 _NO_DENIAL = (
     "Mufakat does not enforce policies, so each statement must have the Effect Allow. Remove the other statements, "
     "and restrict access with the roles and prefixes of tokens instead."

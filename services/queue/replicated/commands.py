@@ -222,11 +222,11 @@ def rows_of(messages: Sequence[Enqueue]) -> tuple[tuple[NewFields, ...], tuple[M
 
 
 class Nack(Command[NackResult], frozen=True):
-    """Requeues a message at the front after `delay_ms`. If that is 0, the queue's retry backoff sets the delay."""
+    """Requeues a message at the front after `delay_ms`. If that is 0, the queue's `retry_ms` sets the delay."""
 
     OP = "nack"
     DESCRIPTION = Description("queue.nack", "msg_id", numbered("message"))
-    FIELDS_SINCE: ClassVar = {"reason": 7, "hold": 18}
+    FIELDS_SINCE: ClassVar = {"reason": 7, "hold": 18, "backs_off": 19}
     msg_id: int
     receipt: str | None = None
     delay_ms: int = 0
@@ -236,6 +236,8 @@ class Nack(Command[NackResult], frozen=True):
     reason: str = ""
     #: "group" or "queue": nothing of the message's group or queue is delivered during `delay_ms`.
     hold: str = ""
+    #: If true, the default backoff applies in a queue whose `retry_ms` is not set.
+    backs_off: bool = False
 
 
 class GiveBack(Command[CommandResult], frozen=True):
@@ -297,7 +299,7 @@ class Configure(Command[CommandResult], frozen=True):
     FIELDS_SINCE: ClassVar = {
         "max_dead": 1, "max_dead_bytes": 1, "dead_ttl_ms": 1, "retry_ms": 7, "retry_factor": 7, "retry_ms_max": 7,
         "dedup_window_ms": 7, "dead_letter_queue": 7, "labels": 7, "begins": 7, "concurrency": 18, "per_second": 18,
-        "burst": 18, "group_concurrency": 18, "group_per_second": 18, "group_burst": 18,
+        "burst": 18, "group_concurrency": 18, "group_per_second": 18, "group_burst": 18, "unset": 19,
     }  # fmt: skip
     queue: str
     visibility_ms: int | None = None
@@ -325,6 +327,8 @@ class Configure(Command[CommandResult], frozen=True):
     group_concurrency: int | None = None
     group_per_second: float | None = None
     group_burst: int | None = None
+    #: The settings that return to their default. See `state.OPTIONAL` for their names.
+    unset: tuple[str, ...] = ()
 
 
 class ConfigureGroup(Command[CommandResult], frozen=True):

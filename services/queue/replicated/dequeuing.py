@@ -13,7 +13,7 @@
 from collections import deque
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import RUNNING_SINCE
+from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, RUNNING_SINCE
 
 from . import life_cycle
 from .capacity import Capacity, too_many_in_flight
@@ -208,6 +208,8 @@ class Dequeuer:
             "delivery": delivered.deliveries,
             "queue": queue.name,
         }
+        if self._store.version >= BACKOFF_SINCE:
+            result["visibility"] = (due_ms - self._store.time_ms) / 1000
         return with_content(result, message)
 
     def pop(self, context: ApplyContext, command: Pop) -> DequeueResult:

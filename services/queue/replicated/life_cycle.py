@@ -123,6 +123,7 @@ def requeue(
     delay_ms: int = 0,
     *,
     unseen: bool = False,
+    backs_off: bool = False,
     reason: str = "",
     is_late: bool = False,
     is_abandoned: bool = False,
@@ -130,7 +131,8 @@ def requeue(
     """Ends a delivery without an ack, and returns the name of the message's new state.
 
     `unseen` means that the delivery reached no consumer and does not count towards `max_deliveries`. `is_late`
-    means that the visibility timeout expired, and `is_abandoned` that the consumer disconnected.
+    means that the visibility timeout expired, and `is_abandoned` that the consumer disconnected. For `backs_off`,
+    see `Nack`.
     """
     settings = queue.settings
     deliveries = message.deliveries - unseen
@@ -147,8 +149,8 @@ def requeue(
     if settings.max_deliveries and deliveries >= settings.max_deliveries:
         dead_letter(store, context, queue, message_id, message, reason=reason, is_late=is_late)
         return "dead"
-    if settings.retry_ms and not delay_ms and not unseen:
-        delay_ms = settings.pause_ms(deliveries)
+    if (settings.retry_ms or backs_off) and not delay_ms and not unseen:
+        delay_ms = settings.pause_ms(deliveries, backs_off=backs_off)
     state, due_ms = (DELAYED, context.time_ms + delay_ms) if delay_ms else (READY, 0)
     back = message.moved(state, due_ms, message.receipt, deliveries)
     if not unseen and context.version >= UNANSWERED_SINCE:

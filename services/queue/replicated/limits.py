@@ -154,6 +154,9 @@ REASON_MAX = 1_000
 RETRY_FACTOR_DEFAULT = 2.0
 RETRY_FACTOR_MAX = 100.0
 RETRY_MS_MAX_DEFAULT = 3_600_000
+#: The *default backoff* of a queue without a `retry_delay`: its delay after the second delivery, and its longest
+#: delay. The first retry is immediate. With these numbers, 20 deliveries take about an hour.
+BACKOFF_MS, BACKOFF_MS_MAX = 1_000, 300_000
 
 #: Replaces `dedup_bytes_max` before log version `HASHED_IDS_SINCE`. Each id counts as its text plus 300 bytes.
 TEXT_IDS_BYTES_MAX = 64 << 20

@@ -21,12 +21,7 @@ from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.room import Footprint
-from mufakat_server.services.base.replicated.versions import (
-    BOUNDED_SINCE,
-    DISK_LIMIT_SINCE,
-    MAKING_ROOM_SINCE,
-    PAYLOAD_FILES_SINCE,
-)
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, MAKING_ROOM_SINCE, PAYLOAD_FILES_SINCE
 
 from ..moves.apply import cancel_move, move, move_on
 from ..moves.commands import CancelMove, Move, MoveOn
@@ -429,6 +424,7 @@ class QueueMachine:
             message,
             command.delay_ms,
             unseen=command.unseen,
+            backs_off=command.backs_off,
             is_abandoned=is_abandoned,
             reason=command.reason,
         )
@@ -515,15 +511,8 @@ class QueueMachine:
         if context.version >= MAKING_ROOM_SINCE:
             # A client that declares its queue is about to use it, even if it changes no setting.
             queue.empty_since_ms = context.time_ms
-        changes = {
-            field: value
-            for field in queue.settings.__struct_fields__
-            if (value := getattr(command, field, None)) is not None
-        }
-        if command.max_bytes is not None and context.version >= DISK_LIMIT_SINCE:
-            changes["is_max_bytes_set"] = True
         before = queue.settings
-        self.store.set(queue, msgspec.structs.replace(before, **{**changes, "labels": labels}))
+        self.store.set(queue, before.changed_by(command, context.version))
         limiting.on_new_settings(self.store, context, queue, before)
         if command.paused is False:
             limiting.end_hold(self.store, queue, QUEUE)

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, KNOWN
 
 from .capacity import unset_max_bytes
 from .commands import Configure
@@ -65,15 +66,15 @@ class Shown(NamedTuple):
 
     #: For a queue that has no such setting of its own.
     max_bytes: int
-    #: False while `/queue/config` rejects them. A program may send back the settings that it has read.
-    has_delivery_limits: bool
+    #: The log version.
+    version: int
 
     @classmethod
     def under(cls, limits: Limits, version: int) -> "Shown":
-        return cls(unset_max_bytes(limits, version), version >= Configure.FIELDS_SINCE["concurrency"])
+        return cls(unset_max_bytes(limits, version), version)
 
 
-NEWEST = Shown(BYTES_DEFAULT, has_delivery_limits=True)
+NEWEST = Shown(BYTES_DEFAULT, KNOWN)
 
 
 def describe(store: QueueStore, name: str, now_ms: int, shown: Shown = NEWEST) -> DescribeResult:
@@ -233,6 +234,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
 
 def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
     """Returns the settings with the names and units of `/queue/config`."""
+    backs_off = shown.version >= BACKOFF_SINCE and not settings.is_set("retry_ms")
     result: SettingsResult = {
         "visibility": settings.visibility_ms / 1000,
         "max_deliveries": settings.max_deliveries,
@@ -243,14 +245,15 @@ def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
         "max_dead": settings.max_dead,
         "max_dead_bytes": settings.max_dead_bytes,
         "dead_ttl": settings.dead_ttl_ms / 1000 or None,
-        "retry_delay": settings.retry_ms / 1000,
+        "retry_delay": None if backs_off else settings.retry_ms / 1000,
         "retry_factor": settings.retry_factor,
-        "retry_delay_max": settings.retry_ms_max / 1000,
+        "retry_delay_max": (settings.backoff_ms_max if backs_off else settings.retry_ms_max) / 1000,
         "dedup_window": settings.dedup_window_ms / 1000,
         "dead_letter_queue": settings.dead_letter_queue or None,
         "labels": dict(settings.labels),
     }
-    if not shown.has_delivery_limits:
+    if shown.version < Configure.FIELDS_SINCE["concurrency"]:
+        # `/queue/config` rejects the delivery limits, and a program may send back the settings that it has read.
         return result
     return {
         **result,

@@ -23,7 +23,7 @@ class SettingsResult(TypedDict):
     max_dead: int
     max_dead_bytes: int
     dead_ttl: float | None
-    retry_delay: float
+    retry_delay: float | None
     retry_factor: float
     retry_delay_max: float
     dedup_window: float

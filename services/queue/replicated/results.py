@@ -56,6 +56,8 @@ class DeliveryResult(TypedDict):
     #: Number of deliveries of the message, including this delivery.
     delivery: int
     queue: str
+    #: The visibility timeout of this delivery, in seconds. Missing before `BACKOFF_SINCE`.
+    visibility: NotRequired[float]
     headers: NotRequired[bytes]
     #: True if the message may have crashed its consumers.
     suspect: NotRequired[bool]

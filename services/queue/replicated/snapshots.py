@@ -193,7 +193,8 @@ def _written(details: Details) -> list[Any]:
 
 def _settings_of(fields: list[Any]) -> QueueSettings:
     settings = QueueSettings(*fields)
-    return msgspec.structs.replace(settings, labels=tuple((name, text) for name, text in settings.labels))
+    labels = tuple((name, text) for name, text in settings.labels)
+    return msgspec.structs.replace(settings, labels=labels, chosen=tuple(settings.chosen))
 
 
 def _without_end(fields: list[Any], always: int, plain: Sequence[Any]) -> list[Any]:

@@ -17,12 +17,15 @@ import msgspec
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.limits import text_bytes
-from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE
+from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DISK_LIMIT_SINCE
 
 from ..moves.scope import MoveScope
+from .commands import Configure
 from .dedup import DedupIds
 from .fifo import Fifo
 from .limits import (
+    BACKOFF_MS,
+    BACKOFF_MS_MAX,
     BYTES_DEFAULT,
     DEAD_BYTES_MAX_DEFAULT,
     DEAD_MAX_DEFAULT,
@@ -48,6 +51,9 @@ GROWTHS_MAX = 1_000
 SQS_LABEL = "sqs/CreatedTimestamp"
 #: `Queue.dead_by_age` packs a time and a message id into one integer, which is smaller than a tuple.
 _ID_RANGE = 1 << 64
+
+#: The settings that can be unset. An unset one stores its value of `PLAIN`, which applies only in older log versions.
+OPTIONAL = ("max_bytes", "retry_ms", "retry_ms_max")
 
 #: Pairs of `(name, value)`, sorted by name.
 Labels = tuple[tuple[str, str], ...]
@@ -82,7 +88,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     max_dead_bytes: int = DEAD_BYTES_MAX_DEFAULT
     #: TTL of a dead letter, counted from its failure. 0 means no TTL.
     dead_ttl_ms: int = DEAD_TTL_MS_DEFAULT
-    #: Delay before the first redelivery. 0 disables the backoff.
+    #: Delay before the first redelivery. 0 disables the backoff if it is set; see `pause_ms`.
     retry_ms: int = 0
     #: The factor by which the delay grows with each delivery, and the longest delay.
     retry_factor: float = RETRY_FACTOR_DEFAULT
@@ -102,6 +108,26 @@ class QueueSettings(msgspec.Struct, frozen=True):
     group_concurrency: int = 1
     group_per_second: float = 0.0
     group_burst: int = 0
+    #: The `OPTIONAL` settings that were set to their stored default. `max_bytes` has `is_max_bytes_set` instead.
+    chosen: tuple[str, ...] = ()
+
+    def is_set(self, name: str) -> bool:
+        """Returns True if an `OPTIONAL` setting is set. Older log versions did not record a choice of the default."""
+        return getattr(self, name) != getattr(PLAIN, name) or name in self.chosen
+
+    def changed_by(self, command: Configure, version: int) -> "QueueSettings":
+        given = {
+            name: value for name in self.__struct_fields__ if (value := getattr(command, name, None)) is not None
+        }
+        unset = {name: getattr(PLAIN, name) for name in OPTIONAL if name in command.unset}
+        changes = {**given, **unset, "labels": merged(self.labels, command.labels or ())}
+        if "max_bytes" in changes and version >= DISK_LIMIT_SINCE:
+            changes["is_max_bytes_set"] = "max_bytes" not in unset
+        if version >= BACKOFF_SINCE:
+            kept = {name for name in self.chosen if name not in changes}
+            new = {name for name in OPTIONAL if given.get(name) == getattr(PLAIN, name)}
+            changes["chosen"] = tuple(sorted((kept | new) - {"max_bytes", *unset}))
+        return msgspec.structs.replace(self, **changes)
 
     @property
     def own_limits(self) -> tuple[int, float, int]:
@@ -121,11 +147,23 @@ class QueueSettings(msgspec.Struct, frozen=True):
         position = bisect_left(self.labels, (SQS_LABEL, ""))
         return position < len(self.labels) and self.labels[position][0] == SQS_LABEL
 
-    def pause_ms(self, deliveries: int) -> int:
-        """Returns the retry backoff after this number of deliveries."""
-        pause_ms, longest_ms = float(self.retry_ms), max(self.retry_ms, self.retry_ms_max)
+    @property
+    def backoff_ms_max(self) -> int:
+        """The longest delay of the default backoff."""
+        return self.retry_ms_max if self.is_set("retry_ms_max") else BACKOFF_MS_MAX
+
+    def pause_ms(self, deliveries: int, *, backs_off: bool = False) -> int:
+        """Returns the retry delay after this number of deliveries. For `backs_off`, see `Nack`."""
+        if self.retry_ms:
+            return self._grown_ms(self.retry_ms, deliveries - 1, max(self.retry_ms, self.retry_ms_max))
+        if backs_off and deliveries > 1 and not self.is_set("retry_ms"):
+            return self._grown_ms(BACKOFF_MS, deliveries - 2, self.backoff_ms_max)
+        return 0
+
+    def _grown_ms(self, first_ms: int, growths: int, longest_ms: int) -> int:
+        pause_ms = float(first_ms)
         # Multiply in a loop. The result of `**` can differ between hosts, and all replicas must agree.
-        for _ in range(min(deliveries - 1, GROWTHS_MAX)):
+        for _ in range(min(growths, GROWTHS_MAX)):
             if pause_ms >= longest_ms or self.retry_factor == 1:
                 break
             pause_ms *= self.retry_factor

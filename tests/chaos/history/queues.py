@@ -101,6 +101,9 @@ async def _use_receipt(caller: Caller, poster: Poster, kind: str, delivery: Oper
     body: dict[str, Any] = {"msg_id": message_id, "receipt": str(delivery.receipt)}
     if kind == "extend":
         body["visibility"], operation.lifetime_ns = VISIBILITY_SECONDS, delivery.lifetime_ns
+    elif kind == "nack":
+        # The model has no backoff.
+        body["delay"] = 0
     async with caller.call(operation):
         operation.outcome = outcome_of((await poster.change(f"/queue/{kind}", **body))["ok"])
     return operation.outcome != "unknown"

@@ -146,7 +146,7 @@ class Filling:
         for number in range(6):
             self.push("full", number)
         for _ in range(3):
-            self.post("/queue/reject", {"msg_id": self.post("/queue/deq", {"queue": "full"})["msg_id"]})
+            self.post("/queue/reject", self._delivery("full"))
         self.post("/queue/deq", {"queue": "full"})
         while self.push("full", "until it is full"):
             pass
@@ -187,7 +187,7 @@ class Filling:
         self.post("/queue/config", {"queue": "failed", "message_ttl": 10 * HOUR})
         self.post("/queue/config", {"queue": "failing", "dead_letter_queue": "failed"})
         assert self.push("failing", 1, group="g", dedup_id="kept")
-        self.post("/queue/reject", {"msg_id": self.post("/queue/deq", {"queue": "failing"})["msg_id"]})
+        self.post("/queue/reject", self._delivery("failing"))
         subscriber.connect(("127.0.0.1", REDIS_PORT + 1))
         for command in (b"SUBSCRIBE news\r\n", b"PSUBSCRIBE n*\r\n", b"SSUBSCRIBE shard\r\n"):
             subscriber.sendall(command)
@@ -204,8 +204,8 @@ class Filling:
         schedule = {"queue": "reports", "payload": 1, "every": 24 * HOUR, "group": "g", "dedup_id": "report"}
         self.post("/queue/schedule", {"name": "report", **schedule})
         assert self.push("last", 1)
-        message_id = self.post("/queue/deq", {"queue": "last", "visibility": HOUR})["msg_id"]
-        self.post("/queue/extend", {"msg_id": message_id, "visibility": HOUR, "last_attempt": True})
+        delivery = self._delivery("last", visibility=HOUR)
+        self.post("/queue/extend", {**delivery, "visibility": HOUR, "last_attempt": True})
         for _ in range(2):
             self.post("/queue/enq_batch", {"queue": "purged", "messages": [{"payload": 1}] * 510})
         assert self.post("/queue/purge", {"queue": "purged"}, keyed=True)["purged"] == 1_020
@@ -227,7 +227,7 @@ class Filling:
         for number in range(5):
             assert self.push("on disk", f"{number}" * 700, delay=2 * HOUR if number == 4 else 0)
         for operation in ("ack", "reject"):
-            self.post(f"/queue/{operation}", {"msg_id": self.post("/queue/deq", {"queue": "on disk"})["msg_id"]})
+            self.post(f"/queue/{operation}", self._delivery("on disk"))
         self.post("/queue/deq", {"queue": "on disk"})
 
     def version_18(self) -> None:
@@ -257,10 +257,13 @@ class Filling:
     def _configure(self, queue: str, **settings: Any) -> None:
         assert self.post("/queue/config", {"queue": queue, **settings})["ok"]
 
+    def _delivery(self, queue: str, **fields: float) -> dict[str, str]:
+        message = self.post("/queue/deq", {"queue": queue, **fields})
+        return {"msg_id": message["msg_id"], "receipt": message["receipt"]}
+
     def _hold(self, queue: str, scope: str) -> None:
         assert self.push(queue, "asked for the hold", group="held")
-        message_id = self.post("/queue/deq", {"queue": queue})["msg_id"]
-        assert self.post("/queue/reject", {"msg_id": message_id, "hold": scope, "delay": 12 * HOUR})["ok"]
+        assert self.post("/queue/reject", {**self._delivery(queue), "hold": scope, "delay": 12 * HOUR})["ok"]
 
 
 def picture(get: Any) -> Answer:

@@ -5,6 +5,7 @@ from typing import Any
 
 from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.queue_sets import QueueSet
+from mufakat_server.services.queue.replicated.state import OPTIONAL
 
 QUEUES = ("orders.fifo", "mail", "ünïcode")
 #: This queue receives only dead letters. The test may give it small limits, so it can be full.
@@ -53,7 +54,7 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
         return commands.GiveBack(tuple(delivered[-5:]), rng.random() < 0.5)
     if kind < 0.90:
         delay_ms, unseen = rng.choice((0, 0, 700, 3000)), rng.random() < 0.2
-        return commands.Nack(message_id, named, delay_ms, unseen, rng.choice(REASONS))
+        return commands.Nack(message_id, named, delay_ms, unseen, rng.choice(REASONS), backs_off=rng.random() < 0.5)
     if kind < 0.92:
         return commands.Cancel((message_id, rng.randint(0, next_id + 1)))
     if kind < 0.93:
@@ -114,6 +115,7 @@ def random_settings(rng: random.Random, queue: str) -> commands.Configure:
         retry_ms=rng.choice((None, 0, 0, 100)),
         retry_factor=rng.choice((None, 1, 3)),
         retry_ms_max=rng.choice((None, 800)),
+        unset=rng.choice(((), (), ("retry_ms",), OPTIONAL)),
         dedup_window_ms=rng.choice((None, 1000, 5000)),
         dead_letter_queue=rng.choice((None, "", FAILED, FAILED, *QUEUES)),
     )

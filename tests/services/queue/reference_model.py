@@ -207,10 +207,11 @@ class ReferenceQueues:
         if command.several and message["group"]:
             groups.append((message["queue"], message["group"]))
         self._note(message)
+        visibility_ms = command.visibility_ms or self.settings[message["queue"]]["visibility_ms"]
         message.update(
             state="in_flight",
             in_line=False,
-            due=now_ms + (command.visibility_ms or self.settings[message["queue"]]["visibility_ms"]),
+            due=now_ms + visibility_ms,
             receipt=self.next_receipt,
             deliveries=message["deliveries"] + 1,
             consumer=(command.consumer, command.node) if command.consumer else None,
@@ -223,6 +224,7 @@ class ReferenceQueues:
             "payload": message["payload"],
             "receipt": str(message["receipt"]),
             "delivery": message["deliveries"],
+            "visibility": visibility_ms / 1000,
             "queue": message["queue"],
         }
 
@@ -267,7 +269,11 @@ class ReferenceQueues:
         if refusal:
             return refusal
         message["deliveries"] -= command.unseen
-        state = self._give_back(now_ms, message, command.delay_ms, command.unseen, command.reason, is_answered)
+        delay_ms, settings = command.delay_ms, self.settings[message["queue"]]
+        if command.backs_off and not (delay_ms or command.unseen) and settings["retry_ms"] is None:
+            grown_ms = 1_000 * settings["retry_factor"] ** (message["deliveries"] - 2)
+            delay_ms = min(grown_ms, settings["retry_ms_max"] or 300_000) if message["deliveries"] > 1 else 0
+        state = self._give_back(now_ms, message, delay_ms, command.unseen, command.reason, is_answered)
         return {"ok": True, "state": state}
 
     def on_give_back(self, now_ms: int, command: commands.GiveBack) -> dict[str, Any]:
@@ -315,6 +321,7 @@ class ReferenceQueues:
         for name, before in settings.items():
             changed = getattr(command, name)
             settings[name] = before if changed is None else changed
+        settings.update(dict.fromkeys(command.unset))
         if command.dead_letter_queue:
             self._queue(command.dead_letter_queue)
         if was_paused:
@@ -401,13 +408,13 @@ class ReferenceQueues:
             "max_dead": 100_000,
             "max_dead_bytes": 64 << 20,
             "dead_ttl_ms": 14 * 86_400_000,
-            "retry_ms": 0,
+            "retry_ms": None,
             "retry_factor": 2,
-            "retry_ms_max": 3_600_000,
+            "retry_ms_max": None,
             "dedup_window_ms": 300_000,
             "dead_letter_queue": "",
             "max_messages": 10_000_000,
-            "max_bytes": 1 << 30,
+            "max_bytes": None,
         }
         if name not in self.settings:
             self.turns[name] = self.last_turn
@@ -506,7 +513,7 @@ class ReferenceQueues:
         settings, size = self.settings[new["queue"]], sum(map(self._bytes, [*there, new]))
         if len(there) >= settings["max_messages"]:
             return "max_messages"
-        return "max_bytes" if size > settings["max_bytes"] else None
+        return "max_bytes" if size > (settings["max_bytes"] or size) else None
 
     def _ready(self, queue: str) -> list[dict[str, Any]]:
         ready = [m for m in self.messages if m["queue"] == queue and m["state"] == "ready" and m["in_line"]]
@@ -539,7 +546,7 @@ class ReferenceQueues:
             return "expired"
         if settings["retry_ms"] and not delay_ms and not unseen:
             pause_ms = settings["retry_ms"] * settings["retry_factor"] ** (message["deliveries"] - 1)
-            delay_ms = min(pause_ms, max(settings["retry_ms"], settings["retry_ms_max"]))
+            delay_ms = min(pause_ms, max(settings["retry_ms"], settings["retry_ms_max"] or 3_600_000))
         if 0 < settings["max_deliveries"] <= message["deliveries"]:
             self._bury(now_ms, message, reason)
             return "dead"

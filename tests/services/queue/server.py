@@ -86,6 +86,11 @@ class Queues:
         assert status == 200, answer
         return answer
 
+    async def delivery(self, queue: str = "default") -> dict[str, str]:
+        """Receives a message, and returns the fields that name its delivery."""
+        message = await self.ok("deq", {"queue": queue})
+        return {"msg_id": message["msg_id"], "receipt": message["receipt"]}
+
     async def get(self, path: str, **query: Any) -> tuple[int, Any]:
         """Returns the status and JSON body of the response."""
         async with self.client.get("/queue/" + path, params=query) as response:

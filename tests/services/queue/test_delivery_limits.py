@@ -273,9 +273,7 @@ async def test_exceptions_and_holds_are_listed_until_they_are_removed(served):
         return [{name: value for name, value in row.items() if value} for row in page["exceptions"]], page["next"]
 
     await served.ok("push", {"queue": "q", "payload": 1, "group": "b"})
-    await served.ok(
-        "nack", {"msg_id": (await served.ok("deq", {"queue": "q"}))["msg_id"], "delay": 60, "hold": "group"}
-    )
+    await served.ok("nack", {**await served.delivery("q"), "delay": 60, "hold": "group"})
     await served.ok("config", {"queue": "q", "group": "a", "concurrency": 5, "burst": 2})
     await served.ok("config", {"queue": "q", "group": "a", "per_second": 0.5, "burst": 0, "concurrency": None})
 
@@ -299,11 +297,11 @@ async def test_exceptions_and_holds_are_listed_until_they_are_removed(served):
         ("config", {"burst": 1.5}),
         ("config", {"queue": "q.fifo", "group_concurrency": 0}),
         ("config", {"queue": "q.fifo", "group": "a", "concurrency": 2}),
-        ("nack", {"msg_id": "1", "hold": "queue"}),
-        ("nack", {"msg_id": "1", "delay": 1, "hold": "all"}),
-        ("nack", {"msg_id": "1", "delay": 1, "hold": "group"}),
-        ("reject", {"msg_id": "1", "delay": 1, "hold": "group"}),
-        ("reject", {"msg_id": "1", "delay": 1}),
+        ("nack", {"msg_id": "1", "receipt": "1", "hold": "queue"}),
+        ("nack", {"msg_id": "1", "receipt": "1", "delay": 1, "hold": "all"}),
+        ("nack", {"msg_id": "1", "receipt": "1", "delay": 1, "hold": "group"}),
+        ("reject", {"msg_id": "1", "receipt": "1", "delay": 1, "hold": "group"}),
+        ("reject", {"msg_id": "1", "receipt": "1", "delay": 1}),
     ],
     ids=str,
 )
@@ -322,7 +320,7 @@ async def test_invalid_combination_gets_400_and_changes_nothing(served, operatio
         ("config", {"concurrency": 0}),
         ("config", {"group_burst": 1, "dry_run": True}),
         ("config", {"group": "a", "paused": True}),
-        ("nack", {"msg_id": "1", "delay": 1, "hold": "queue"}),
+        ("nack", {"msg_id": "1", "receipt": "1", "delay": 1, "hold": "queue"}),
     ],
     ids=str,
 )

@@ -49,8 +49,10 @@ async def test_dead_letter_records_deliveries_time_consumer_and_reason(served):
     await served.ok("config", {"max_deliveries": 1})
     await served.ok("enq_batch", {"messages": [{"value": place} for place in range(3)]})
     rejected, failed, _ = (await served.ok("deq", {"max": 3, "visibility": 5, "consumer": "mailer-2"}))["messages"]
-    await served.ok("reject", {"msg_id": rejected["msg_id"], "reason": "no such address"})
-    await served.ok("nack", {"msg_id": failed["msg_id"], "reason": "greylisted"})
+    await served.ok(
+        "reject", {"msg_id": rejected["msg_id"], "receipt": rejected["receipt"], "reason": "no such address"}
+    )
+    await served.ok("nack", {"msg_id": failed["msg_id"], "receipt": failed["receipt"], "reason": "greylisted"})
     served.node.log.advance(7_000)
 
     _, page = await served.get("peek", state="dead")
@@ -70,7 +72,7 @@ async def test_peek_shows_the_failure_reason_of_a_requeued_message(served):
     await served.ok("enq", {"value": 1})
     await served.ok("deq")
 
-    await served.ok("nack", {"msg_id": "1", "delay": 9, "reason": "greylisted"})
+    await served.ok("nack", {"msg_id": "1", "receipt": "1", "delay": 9, "reason": "greylisted"})
 
     (message,) = (await served.get("peek", state="delayed"))[1]["messages"]
     assert message["failed"]["reason"] == "greylisted"

@@ -29,7 +29,7 @@ async def filled(not_upgraded, request):
     for dead, ready, wait_ms in ((2, 3, 60_000), (1, 1, 0)):
         for _ in range(dead):
             await served.ok("push", {"queue": "q", "payload": 1, "priority": 9})
-            await served.ok("reject", {"msg_id": (await served.ok("deq", {"queue": "q"}))["msg_id"]})
+            await served.ok("reject", await served.delivery("q"))
         await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": 1}] * ready})
         served.node.log.advance(wait_ms)
     return served

@@ -88,6 +88,23 @@ async def test_nack_extend_and_reject_by_id_and_receipt(served):
     assert (await served.get("stats"))[1]["dead"] == 1
 
 
+@pytest.mark.parametrize("operation", ["nack", "reject", "extend"])
+@pytest.mark.parametrize("fields", [{}, {"receipt": None}], ids=["omitted", "null"])
+async def test_only_an_ack_works_without_a_receipt(served, operation, fields):
+    """A late request of the first consumer would otherwise take the message from the second."""
+    await served.ok("enq", {"value": 1})
+    await served.ok("deq")
+    served.node.log.advance(30_000)
+    second = await served.ok("deq")
+
+    status, refusal = await served.post(operation, {"msg_id": "1", **fields})
+
+    assert status == 400 and "`receipt`" in refusal["detail"]
+    (peeked,) = (await served.get("peek", state="in_flight"))[1]["messages"]
+    assert peeked["receipt"] == second["receipt"]
+    assert await served.ok("ack", {"msg_id": "1", **fields}) == {"ok": True}
+
+
 async def test_nack_of_an_expired_message_returns_expired(served):
     """The TTL ended during the delivery, so the message is not requeued. A retry gets the same response."""
     await served.ok("enq", {"value": 1, "ttl": 1})
@@ -114,7 +131,7 @@ async def test_unknown_id_returns_not_in_flight(served, msg_id):
 async def test_malformed_id_matches_no_message_and_no_move(served):
     await served.upgrade().ok("enq_batch", {"messages": [{"value": n} for n in range(3)]})
     for message in (await served.ok("deq", {"max": 3}))["messages"]:
-        await served.ok("reject", {"msg_id": message["msg_id"]})
+        await served.ok("reject", {"msg_id": message["msg_id"], "receipt": message["receipt"]})
 
     assert await served.ok("redrive", {"msg_ids": ["2", "none of ours"]}) == {"ok": True, "moved": 1, "dead": 2}
     assert (await served.ok("deq"))["payload"] == {"key": None, "value": 1}
@@ -165,7 +182,7 @@ async def test_retried_deq_omits_deliveries_that_have_ended(served):
     key, body = {"Idempotency-Key": "get"}, {"max": 4, "visibility": 60}
     first = await served.ok("deq", body, headers=key)
     await served.ok("ack", {"msg_id": "1"})
-    await served.ok("nack", {"msg_id": "2"})
+    await served.ok("nack", {"msg_id": "2", "receipt": "2"})
     await served.ok("deq")
     await served.ok("cancel", {"msg_ids": ["3"]})
 
@@ -178,7 +195,7 @@ async def test_peek_shows_each_state_and_delivers_nothing(served):
     """Ready messages are listed in delivery order. Deadlines are in seconds."""
     for value, fields in ((1, {}), (2, {}), (3, {"priority": 1}), (4, {"delay": 9}), (5, {"priority": 9})):
         await served.ok("enq", {"value": value, **fields})
-    await served.ok("reject", {"msg_id": (await served.ok("deq"))["msg_id"]})
+    await served.ok("reject", await served.delivery())
     await served.ok("deq", {"visibility": 20})
     served.node.log.advance(1000)
 
@@ -271,7 +288,7 @@ async def test_config_and_stats_use_the_same_setting_names_and_units(served):
     }
     await served.upgrade().ok("config", {"queue": "q", **settings})
     await served.ok("push", {"queue": "q", "payload": 1})
-    await served.ok("reject", {"msg_id": (await served.ok("deq", {"queue": "q"}))["msg_id"]})
+    await served.ok("reject", await served.delivery("q"))
     served.node.log.advance(20_000)
 
     _, stats = await served.get("stats", queue="q")

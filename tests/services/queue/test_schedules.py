@@ -102,7 +102,7 @@ async def test_schedule_with_a_dedup_id_skips_runs_until_the_previous_run_ends(s
     (schedule,) = await shown(served)
     assert itemgetter("last_outcome", "fired_total", "skipped_total")(schedule) == ("skipped", 1, 2)
     assert (await served.get("stats", queue="jobs"))[1]["skipped_runs_total"] == 2
-    await served.ok(end, {"msg_id": running["msg_id"]})
+    await served.ok(end, {"msg_id": running["msg_id"], "receipt": running["receipt"]})
     assert [passed(served, each) for each in (39_999, 40_000)] == [0, 1]
 
 

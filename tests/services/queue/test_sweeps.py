@@ -28,7 +28,7 @@ def small_steps(monkeypatch):
 async def nine_dead(served: Queues) -> None:
     await served.ok("enq_batch", {"queue": "q", "messages": [{"value": n} for n in range(9)]})
     for message in (await served.ok("deq", {"queue": "q", "max": 9}))["messages"]:
-        await served.ok("reject", {"msg_id": message["msg_id"]})
+        await served.ok("reject", {"msg_id": message["msg_id"], "receipt": message["receipt"]})
 
 
 def fail_second_proposal(served: Queues, monkeypatch: pytest.MonkeyPatch, error: type[Exception]) -> None:

@@ -41,7 +41,7 @@ async def test_waiting_consumer_gets_the_next_ready_message(served):
         if delivery < 3:
             served.node.log.advance(30_000)
         else:
-            await served.ok("nack", {"msg_id": "1"})
+            await served.ok("nack", {"msg_id": "1", "receipt": "2", "delay": 0})
 
         assert (await asyncio.wait_for(consumer, 5))["delivery"] == delivery
 

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from msgspec.structs import astuple, replace
 
-from mufakat_server.services.base.replicated.versions import KNOWN
+from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, KNOWN
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import commands, sweeps
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
@@ -71,6 +71,7 @@ class Workload:
                 message_ttl_ms=self._rng.choice((0, TTL_MS)),
                 dead_ttl_ms=TTL_MS,
                 max_dead=self._rng.choice((2, 50)),
+                retry_ms_max=2_000,
                 dedup_window_ms=2_000,
                 labels=((SQS_LABEL, "1"),) if queue == SQS else (),
                 group_concurrency=self._rng.choice((1, 2)) if "limits" in self._features and queue != SQS else None,
@@ -129,7 +130,8 @@ class Workload:
             fields = astuple(self._message())
             self._apply(commands.AckThen(id, None, (fields[:5],), (fields[5:9],), (fields[9],)))
         elif self._rng.random() < 0.25:
-            self._apply(commands.Nack(id, delay_ms=700 if self._uses("delays", 0.5) else 0))
+            delay_ms = 700 if self._uses("delays", 0.5) else 0
+            self._apply(commands.Nack(id, delay_ms=delay_ms, backs_off=self._ledger.driver.version >= BACKOFF_SINCE))
         else:
             self._apply(commands.Ack(id))
 

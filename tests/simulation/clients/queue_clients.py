@@ -415,8 +415,11 @@ class QueueClient(Client):
         self.held.pop(delivery.receipt, None)
         body: dict[str, Any] = {"msg_id": delivery.msg_id, "receipt": str(delivery.receipt)}
         if kind == "nack":
-            delay_s = self.random.choice((0.0, 0.0, 0.3, 1.0))
-            if delay_s and delivery.queue != WAKE:
+            delay_s = self.random.choice((0.0, None, 0.3, 1.0))
+            # The default backoff of later deliveries would outlast the run.
+            if delivery.queue == WAKE or (delay_s is None and delivery.number > 3):
+                delay_s = 0.0
+            if delay_s is not None:
                 body["delay"] = delay_s
         asked = await self.request(f"/queue/{kind}", body)
         self._ended(kind, delivery, asked, asked.told, delay_s=body.get("delay", 0.0))

@@ -211,7 +211,7 @@ async def returned_messages_keep_their_order(run: Run, probe: Client) -> bool:
         for payload in ("first", "second"):
             await probe.ask("/queue/push", {**queue, "payload": payload, **options})
         taken = await probe.ask("/queue/deq", queue)
-        await probe.ask("/queue/nack", {"msg_id": taken["msg_id"], "delay": delay_s})
+        await probe.ask("/queue/nack", {"msg_id": taken["msg_id"], "receipt": taken["receipt"], "delay": delay_s})
         following = await probe.ask("/queue/deq", queue)
         await probe.ask("/queue/delete", {**queue, "force": True})
         return following["payload"]

@@ -77,14 +77,18 @@ def footprint(world, group):
 
 
 def deliver(world, count):
-    """Returns the ids of `count` messages in flight, in a queue that has a backlog."""
+    """Returns the ids and receipts of `count` messages in flight, in a queue that has a backlog."""
     call(world, "/queue/enq_batch", queue="q", messages=[{"payload": 1}] * 1_000)
-    return [each["msg_id"] for each in call(world, "/queue/deq", queue="q", max=count, visibility=600)["messages"]]
+    return [*map(named, call(world, "/queue/deq", queue="q", max=count, visibility=600)["messages"])]
 
 
-def has_reason(world, message_id):
+def named(message):
+    return {"msg_id": message["msg_id"], "receipt": message["receipt"]}
+
+
+def has_reason(world, delivery):
     messages = world.leader("queue").context.nodes["queue"].machine.inner.store.messages
-    details = messages.get(int(message_id)).details
+    details = messages.get(int(delivery["msg_id"])).details
     return bool(details and details.failure and details.failure.reason)
 
 
@@ -93,18 +97,18 @@ def has_reason(world, message_id):
 def test_failed_delivery_ends_without_its_reason(fill, operation):
     with cluster("queue") as world:
         ids, path, reason = deliver(world, 4), f"/queue/{operation}", "x" * 1_000
-        first = ask(world, path, "before", msg_id=ids[0], reason=reason)
+        first = ask(world, path, "before", **ids[0], reason=reason)
         fill(world)
         size = footprint(world, "queue").data_bytes
 
-        second = ask(world, path, "during", msg_id=ids[1], reason=reason)
-        assert second["ok"] and ask_by_stream(world, f"queue.{operation}", msg_id=ids[2], reason=reason)["ok"]
+        second = ask(world, path, "during", **ids[1], reason=reason)
+        assert second["ok"] and ask_by_stream(world, f"queue.{operation}", **ids[2], reason=reason)["ok"]
 
         assert footprint(world, "queue").data_bytes < size + 100
-        assert ask(world, path, "before", msg_id=ids[0], reason=reason) == {**first, "replayed": True}
+        assert ask(world, path, "before", **ids[0], reason=reason) == {**first, "replayed": True}
         end_shortage(world)
-        assert ask(world, path, "during", msg_id=ids[1], reason=reason) == {**second, "replayed": True}
-        call(world, path, msg_id=ids[3], reason=reason)
+        assert ask(world, path, "during", **ids[1], reason=reason) == {**second, "replayed": True}
+        call(world, path, **ids[3], reason=reason)
         assert [has_reason(world, each) for each in ids] == [True, False, False, True]
 
 
@@ -113,11 +117,11 @@ def test_nearly_empty_queue_keeps_its_reasons_while_it_accepts_sends():
         deliver(world, 2)
         fill_memory(world)
         call(world, "/queue/push", queue="small", payload=1)
-        message_id = call(world, "/queue/deq", queue="small")["msg_id"]
+        delivery = named(call(world, "/queue/deq", queue="small"))
 
-        call(world, "/queue/nack", msg_id=message_id, reason="the database is down")
+        call(world, "/queue/nack", **delivery, reason="the database is down")
 
-        assert has_reason(world, message_id)
+        assert has_reason(world, delivery)
 
 
 # Queues and labels

@@ -94,7 +94,8 @@ def test_a_rejected_message_keeps_its_reason(world):
     _, message = ask(world, "n1", "/queue/deq", {"queue": "q"})
 
     restart(world)
-    ask(world, "n3", "/queue/reject", {"msg_id": message["msg_id"], "reason": "no such address"})
+    delivery = {"msg_id": message["msg_id"], "receipt": message["receipt"]}
+    ask(world, "n3", "/queue/reject", {**delivery, "reason": "no such address"})
 
     _, dead = ask(world, "n1", "/queue/peek?queue=q&state=dead")
     assert dead["messages"][0]["failed"]["reason"] == "no such address"

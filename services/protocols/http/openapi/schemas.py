@@ -71,7 +71,7 @@ _FIELD_DOCS = {
     "queue": "The name of the queue",
     "queue.group": "The message group",
     "queue.key": "A name that is delivered together with the value",
-    "receipt": "Restricts the request to the delivery with this receipt",
+    "receipt": "The receipt of the delivery. The request has no effect on a later delivery",
     "remove": "The member to remove",
     "since": "The position from which to resume",
     "state": "The state of the messages",

@@ -9,11 +9,14 @@ import { most, mostPerTime } from "./limits.js";
 const seconds = (value) => (value ? duration(value) : "none");
 const burst = (value) => (value ? count(value) : "automatic");
 
-/** Maps each field of `/queue/config` to [label, format function, explanation]. */
+/**
+ * Maps each field of `/queue/config` to [label, format function, explanation]. A setting that an empty field unsets also
+ * has the text for that state.
+ */
 const SETTINGS = {
   visibility: ["Time to acknowledge, seconds", duration, "After this time, the message is redelivered."],
   max_deliveries: ["Deliveries", count, "At this limit, a message becomes a dead letter. 0: no limit."],
-  retry_delay: ["Retry delay, seconds", seconds, "Delay after the first failed delivery. 0: no delay."],
+  retry_delay: ["Retry delay, seconds", seconds, "Delay after the first failed delivery. 0: no delay. Empty: 0, 1, 2, 4 s and so on after a nack.", "default backoff"],
   retry_factor: ["Retry factor", count, "Multiplies the delay after each further delivery."],
   retry_delay_max: ["Maximum retry delay, seconds", duration, "The delay stops growing here."],
   message_ttl: ["Time to live, seconds", seconds, "A waiting message expires after this time, unless it has its own TTL. 0: never."],
@@ -34,6 +37,9 @@ const LIMITS = {
   group_per_second: ["Group rate, per second", mostPerTime, "The rate of each message group. 0: no limit."],
   group_burst: ["Group burst", burst, "The burst of each message group."],
 };
+
+/** The value that unsets a setting. */
+const UNSET = "default";
 
 /** The settings that can remove existing messages. */
 const REMOVING = ["message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"];
@@ -56,9 +62,12 @@ function Preview({ site, body }) {
 export function Settings({ site, queue, are, tell }) {
   const [typed, setTyped] = useState({});
   const fields = "concurrency" in are ? { ...SETTINGS, ...LIMITS } : SETTINGS;
-  const now = (name) => are[name] ?? 0;
-  const changed = Object.keys(typed).filter((name) => typed[name] !== "" && Number(typed[name]) !== now(name));
-  const body = { queue, ...Object.fromEntries(changed.map((name) => [name, Number(typed[name])])) };
+  const unsetText = (name) => fields[name][3];
+  const now = (name) => are[name] ?? (unsetText(name) ? UNSET : 0);
+  const wanted = (name) => (typed[name] !== "" ? Number(typed[name]) : unsetText(name) ? UNSET : now(name));
+  const say = (name, value) => (value === UNSET ? unsetText(name) : fields[name][1](value));
+  const changed = Object.keys(typed).filter((name) => wanted(name) !== now(name));
+  const body = { queue, ...Object.fromEntries(changed.map((name) => [name, wanted(name)])) };
   const mayRemove = changed.some((name) => REMOVING.includes(name));
   const save = async () => {
     const { removes } = await site.ask("queue.config", body, { wait: mayRemove ? COUNTING_SECONDS_MAX : 0 });
@@ -68,17 +77,17 @@ export function Settings({ site, queue, are, tell }) {
   return html`
     <fieldset class="fields" disabled=${!site.may("client")}>
       <legend class="unseen">Settings</legend>
-      ${Object.entries(fields).map(([name, [label, say, meaning]]) => html`<label key=${name}>
-        <span>${label} <span class="quiet">now ${say(now(name))}</span></span>
-        <input type="number" min="0" step="any" value=${typed[name] ?? now(name)}
+      ${Object.entries(fields).map(([name, [label, , meaning]]) => html`<label key=${name}>
+        <span>${label} <span class="quiet">now ${say(name, now(name))}</span></span>
+        <input type="number" min="0" step="any" value=${typed[name] ?? (now(name) === UNSET ? "" : now(name))}
           onInput=${(event) => setTyped({ ...typed, [name]: event.target.value })} />
         <span class="quiet">${meaning}</span></label>`)}
     </fieldset>
     ${site.may("client") ? html`<${AskFirst} name="Change settings" yes="Change" disabled=${!changed.length} onYes=${save}>
       <p>New settings for <strong><${Name} of=${queue} /></strong>:</p>
       <ul>${changed.map((name) => {
-        const [label, say, meaning] = fields[name];
-        return html`<li key=${name}>${label}: ${say(now(name))} → <strong>${say(Number(typed[name]))}</strong>. ${meaning}</li>`;
+        const [label, , meaning] = fields[name];
+        return html`<li key=${name}>${label}: ${say(name, now(name))} → <strong>${say(name, wanted(name))}</strong>. ${meaning}</li>`;
       })}</ul>
       ${mayRemove ? html`<${Preview} site=${site} body=${body} />` : null}<//>` : null}`;
 }
