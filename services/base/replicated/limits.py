@@ -43,6 +43,8 @@ class Limit:
     split_from: str = ""
     #: A newer limit. From the log version of that limit on, its value replaces `default`.
     successor: str = ""
+    #: A later log version from which `successor` applies. The unset limit then has no effect of its own.
+    retired_since: int = 0
 
 
 class SetLimitsResult(CommandResult, total=False):
@@ -115,15 +117,20 @@ class Limits:
         limit = self.declared[name]
         if name in self._set:
             return None
-        if limit.successor and self.declared[limit.successor].since <= version:
+        if self._successor(limit, version) is not None:
             return limit.successor
         return limit.split_from if limit.split_from in self._set else None
 
+    def _successor(self, limit: Limit, version: int) -> Limit | None:
+        successor = self.declared.get(limit.successor)
+        return successor if successor is not None and max(successor.since, limit.retired_since) <= version else None
+
     def _default(self, limit: Limit, version: int) -> int:
         """Returns the value that the limit would have if it were not set."""
-        successor = self.declared.get(limit.successor)
-        if successor is not None and successor.since <= version:
-            return self._set.get(successor.name, successor.default)
+        if (successor := self._successor(limit, version)) is not None:
+            # A successor that was split from this limit would lose its value together with it.
+            is_split = successor.split_from == limit.name
+            return self._set.get(successor.name, successor.default) if is_split else self.in_force[successor.name]
         return self._set.get(limit.split_from, limit.default)
 
     def raise_to_fit(self, used: Mapping[str, int]) -> None:
@@ -141,7 +148,7 @@ class Limits:
                 "most": limit.most,
                 "used": used.get(name),
                 "what": limit.what,
-                "when_full": limit.when_full,
+                "when_full": self.declared[self.followed(name, version) or name].when_full,
             }
             for name, limit in self.declared.items()
             if limit.since <= version
