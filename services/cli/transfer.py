@@ -5,14 +5,22 @@ from pathlib import Path
 import click
 
 from mufakat_cli.connection import Cluster, with_cluster
+from mufakat_server.services.tools.transfer.gaps import KINDS
 
 
 @click.command("import")
 @click.argument("source")
 @click.option("--dry-run", "is_dry", is_flag=True, help="Only print the report.")
-@click.option("--configure", is_flag=True, help="Set the limits and the eviction policy that the report proposes.")
+@click.option("--configure", is_flag=True, help="Apply the settings that the report proposes.")
 @click.option("--replace", is_flag=True, help="Overwrite keys that have another value in the cluster.")
 @click.option("--skip-unsupported", is_flag=True, help="Go on without the data that cannot be stored.")
+@click.option(
+    "--accept",
+    "accepted",
+    type=click.Choice(KINDS),
+    multiple=True,
+    help="Go on although data may be missing for this reason, which the error names. Can be repeated.",
+)
 @click.option("--source-ca", metavar="FILE", help="CA certificates for rediss://. Default: those of the system.")
 @click.option("--source-cert", metavar="FILE", help="Client certificate, if the rediss:// server requires one.")
 @click.option("--source-key", metavar="FILE", help="Key of the client certificate, if it is in a separate file.")
@@ -23,6 +31,7 @@ def import_command(
     source_ca: str | None,
     source_cert: str | None,
     source_key: str | None,
+    accepted: tuple[str, ...],
     **flags: bool,
 ) -> None:
     """Copy all keys of a Redis server or an RDB file into the cache.
@@ -31,15 +40,15 @@ def import_command(
     server comes from the URL or from REDISCLI_AUTH. The source is only read. Stop its writers first.
 
     The command prints a report, and writes nothing unless all data fits. After the copy, it compares both sides.
-    It ends with "All are equal" only if it has left nothing out and has no warning. To resume an interrupted import,
-    repeat the command.
+    It fails if data may be missing, unless --skip-unsupported or --accept allows that gap. To resume an interrupted
+    import, repeat the command.
     """
     from mufakat_server.services.tools.transfer.importing import Options, import_keys
     from mufakat_server.services.tools.transfer.sources import Certificates, open_source
     from mufakat_server.services.tools.transfer.target import Target
 
     certificates = Certificates(source_ca, source_cert, source_key)
-    import_keys(open_source(source, certificates), Target(cluster), Options(**flags))
+    import_keys(open_source(source, certificates), Target(cluster), Options(accepted=accepted, **flags))
 
 
 @click.command("export")

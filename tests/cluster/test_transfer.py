@@ -45,7 +45,7 @@ def nodes(cluster):
     found = Nodes(cluster)
     found.set_limits(lines_max=None, bytes_max=None)
     found.client().flushall()
-    found.client().config_set("maxmemory-policy", "volatile-first")
+    found.client().config_set("maxmemory-policy", "noeviction")
     return found
 
 
@@ -133,12 +133,12 @@ def test_data_that_does_not_fit_is_written_only_with_the_proposed_settings(nodes
     rejected, dry = nodes.run("import", source.url), nodes.run("import", source.url, "--configure", "--dry-run")
     assert (rejected.exit_code, dry.exit_code, nodes.client().dbsize()) == (3, 0, 0)
     assert "does not fit" in rejected.output
-    assert "policy allkeys-lru replaces" in dry.output and "replaces" not in rejected.output
+    assert "run `mufakat cache eviction allkeys-lru`" in dry.output
     assert nodes.client().config_get("maxmemory") == {"maxmemory": str(1 << 20)}
 
     assert nodes.run("import", source.url, "--configure").exit_code == 0
     settings = nodes.client().config_get("maxmemory*")
-    assert (settings["maxmemory"], settings["maxmemory-policy"]) == (str(64 << 20), "allkeys-lru")
+    assert (settings["maxmemory"], settings["maxmemory-policy"]) == (str(64 << 20), "noeviction")
     assert nodes.client().dbsize() == 1000
 
 
@@ -173,16 +173,33 @@ def test_data_that_cannot_be_stored_is_reported_and_skipped_only_on_request(node
     assert "Not copied: a library of functions." in skipped.output
 
 
-def test_replica_without_its_primary_is_copied_with_a_warning(nodes, source):
+def test_replica_without_its_primary_is_copied_only_if_that_gap_is_accepted(nodes, source):
     source.set("old", 1)
     source.replicaof("127.0.0.1", free_port())
 
-    dry, result = nodes.run("import", source.url, "--dry-run"), nodes.run("import", source.url)
+    for options in ([], ["--dry-run"], ["--skip-unsupported", "--replace", "--configure"], ["--accept", "shard"]):
+        rejected = nodes.run("import", source.url, *options)
+        assert (rejected.exit_code, nodes.client().dbsize()) == (3, 0)
+        assert "Warning: The source is a replica without contact" in rejected.output
+        assert "add --accept stale-replica" in rejected.stderr
+
+    result = nodes.run("import", source.url, "--accept", "stale-replica")
 
     assert (result.exit_code, nodes.client().keys(), "All are equal" in result.output) == (0, [b"old"], False)
-    assert "Warning: The source is a replica without contact" in dry.output
     assert "Warning: The source is a replica without contact" in result.output.partition("Copied 1 key")[2]
     assert "It was not compared with its primary" in result.output.partition("Copied 1 key")[2]
+
+
+def test_gap_that_appears_during_the_copy_fails_the_import(nodes, source, monkeypatch):
+    source.set("old", 1)
+    finish = writer.Writer.finish
+    monkeypatch.setattr(
+        writer.Writer, "finish", lambda self: (finish(self), source.replicaof("127.0.0.1", free_port()))
+    )
+
+    result = nodes.run("import", source.url)
+
+    assert (result.exit_code, "The keys were copied. Data may be missing." in result.stderr) == (1, True)
 
 
 def test_json_that_changes_its_type_is_reported_on_both_ways(nodes, tmp_path):
@@ -190,11 +207,13 @@ def test_json_that_changes_its_type_is_reported_on_both_ways(nodes, tmp_path):
 
     exported = nodes.run("export", tmp_path / "dump.rdb", "--stream-encoding", "new")
     nodes.client().flushall()
-    imported = nodes.run("import", tmp_path / "dump.rdb")
+    rejected = nodes.run("import", tmp_path / "dump.rdb")
+    imported = nodes.run("import", tmp_path / "dump.rdb", "--accept", "lost-types")
 
-    assert (exported.exit_code, imported.exit_code, "All are equal" in imported.output) == (0, 0, False)
+    assert (exported.exit_code, rejected.exit_code, imported.exit_code) == (0, 3, 0)
     assert '1 key ("enabled")' in exported.output
     assert "dropped the JSON type or the tags of 1 key" in imported.output
+    assert "All are equal" not in imported.output
 
 
 def test_comparison_finds_a_write_during_the_copy(nodes, source, monkeypatch):

@@ -4,6 +4,7 @@ The command keeps no state. It copies only the keys that the cluster lacks, so a
 """
 
 import time
+from collections.abc import Collection
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -12,7 +13,7 @@ from mufakat_server.services.protocols.redis.rdb.files import Record
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.tools.launcher.printing import echo
 
-from .capacity import Capacity, proposal
+from .capacity import Capacity, lru_like, proposal
 from .report import differences, omissions, report
 from .sources import Source
 from .survey import SizeLimits, Survey, records_with_progress, survey
@@ -27,6 +28,8 @@ class Options:
     configure: bool = False
     replace: bool = False
     skip_unsupported: bool = False
+    #: The kinds of gaps that the user accepts.
+    accepted: Collection[str] = ()
 
 
 def import_keys(source: Source, target: Target, options: Options) -> None:
@@ -38,10 +41,10 @@ def import_keys(source: Source, target: Target, options: Options) -> None:
         proposed = proposal(current, before.usage, source.policy)
         echo(f"\n{report(before, current, proposed)}")
         _check(before, proposed if options.configure else current, options)
-        if options.configure and proposed.policy not in (current.policy, "noeviction"):
+        if lru_like(source.policy) and not proposed.evicts_imported_keys:
             echo(
-                f"The source's policy {proposed.policy} replaces {current.policy} for all keys of the cluster. To "
-                "prevent evictions, run `mufakat cache eviction noeviction`, and import without `--configure`."
+                f"The source evicts keys ({source.policy}), but a full cluster will reject writes instead. If it "
+                f"will hold nothing but cached copies, run `mufakat cache eviction {lru_like(source.policy)}`."
             )
         if options.is_dry:
             echo("The import can start. This was a dry run, so nothing was changed.")
@@ -52,10 +55,10 @@ def import_keys(source: Source, target: Target, options: Options) -> None:
         elif proposed.policy != current.policy:
             echo(f"The eviction policy stays {current.policy}. `--configure` sets the proposed one.")
         _copy(source, writer, before)
-    _compare(source, target, limits, before)
+    _compare(source, target, limits, before, options)
 
 
-def _compare(source: Source, target: Target, limits: SizeLimits, before: Survey) -> None:
+def _compare(source: Source, target: Target, limits: SizeLimits, before: Survey, options: Options) -> None:
     """Users switch over after "All are equal", so any data that was left out or is in doubt prevents that message."""
     started = time.monotonic()
     after = survey(source, target.snapshot(), limits, "Comparing")
@@ -72,6 +75,8 @@ def _compare(source: Source, target: Target, limits: SizeLimits, before: Survey)
     compared = f"Compared {counted(after.keys.total())} in {time.monotonic() - started:.0f} s"
     if lines := omissions(after, "Not copied"):
         echo("\n".join(lines))
+        if problem := _unaccepted(after, options):
+            raise ClusterError(f"The keys were copied. {problem}")
         echo(f"{compared}, without a difference. Data may be missing: read the lines above before you switch over.")
     else:
         echo(f"{compared}. All are equal.")
@@ -95,10 +100,19 @@ def _check(found: Survey, capacity: Capacity, options: Options) -> None:
         )
     if found.unsupported and not options.skip_unsupported:
         problems.append("Some data cannot be stored. Add --skip-unsupported to go on without it.")
+    if problem := _unaccepted(found, options):
+        problems.append(problem)
     if found.different and not options.replace:
         problems.append("Some keys have another value in the cluster. Add --replace to overwrite them.")
     if problems:
         raise Conflict(" ".join([*problems, "Nothing was changed."]))
+
+
+def _unaccepted(found: Survey, options: Options) -> str:
+    """Returns the error message for the gaps that the user has not accepted, or "" if there are none."""
+    kinds = dict.fromkeys(each.kind for each in found.gaps if each.kind not in options.accepted)
+    flags = " ".join(f"--accept {kind}" for kind in kinds)
+    return flags and f"Data may be missing. Follow the advice of the warnings, or add {flags} to go on without it."
 
 
 def _copy(source: Source, writer: Writer, found: Survey) -> None:

@@ -40,7 +40,7 @@ def report(found: Survey, current: Capacity, proposed: Capacity) -> str:
 def omissions(found: Survey, title: str) -> list[str]:
     """Returns one line for each kind of data that the import leaves behind, or may have missed."""
     lines = [f"{title}: {what}{examples(places)}." for what, places in found.unsupported.items()]
-    return lines + [f"Warning: {each}" for each in found.warnings]
+    return lines + [f"Warning: {each.text}" for each in found.gaps]
 
 
 def differences(found: Survey, *, with_missing: bool) -> list[str]:

@@ -16,6 +16,7 @@ from mufakat_server.services.protocols.redis.rdb.files import Record, Skipped
 from mufakat_server.services.protocols.redis.rdb.payloads import decode
 from mufakat_server.services.tools.launcher.errors import ClusterError
 
+from .gaps import Gap, Kind
 from .link import Link, Rejected, Words
 from .wording import counted
 
@@ -51,7 +52,7 @@ class Scan:
     def __init__(self, link: Link) -> None:
         self._link = link
         #: The reasons to believe that data is missing. The list is complete when `records` has ended.
-        self.warnings: list[str] = []
+        self.gaps: list[Gap] = []
         self.fraction = 0.0
         self._expiry_command = b"PTTL" if _optional(link, b"PEXPIRETIME", b"") is None else b"PEXPIRETIME"
         self._has_clock = time_ms_of(link) is not None
@@ -73,12 +74,16 @@ class Scan:
                 self.fraction = min(1.0, found.total() / total)
                 yield from page
         if overdue:
-            self.warnings.append(
+            self._note(
+                "expired-keys",
                 f"The source serves {counted(overdue)} whose expiry has passed on this host. Such keys are not "
-                "copied. Correct the clocks, then repeat the command."
+                "copied. Correct the clocks, then repeat the command.",
             )
         self._check_counts(info, keyspace, found, permanent)
         self._check_role()
+
+    def _note(self, kind: Kind, text: str) -> None:
+        self.gaps.append(Gap(kind, text))
 
     def _has_functions(self) -> bool:
         # `INFO` comes first, because a user who may only read keys cannot run `FUNCTION LIST`.
@@ -89,7 +94,9 @@ class Scan:
         except Rejected as error:
             # Any other error means that the server has no functions, like Redis 6.
             if error.code == "NOPERM":
-                self.warnings.append("The source may have functions. To find out, add the ACL rule +function|list.")
+                self._note(
+                    "unread-data", "The source may have functions. To find out, add the ACL rule +function|list."
+                )
             return False
 
     def _keyspace(self) -> _Keyspace:
@@ -123,9 +130,10 @@ class Scan:
     def _probed_databases(self) -> Iterator[int]:
         if _optional(self._link, b"SELECT", b"%d" % PROBED_DATABASES_MAX) is not None:
             # Some servers accept every number and stay in one database, whose keys would be copied many times.
-            self.warnings.append(
+            self._note(
+                "unread-data",
                 f"INFO lists no database, and SELECT accepts even the number {PROBED_DATABASES_MAX:,}. "
-                "Only database 0 was read. If other databases have keys, import an RDB file."
+                "Only database 0 was read. If other databases have keys, import an RDB file.",
             )
             return
         for database in range(1, PROBED_DATABASES_MAX):
@@ -133,9 +141,10 @@ class Scan:
                 self._link.ask(b"SELECT", b"%d" % database)
             except Rejected as error:
                 if error.code == "NOPERM":
-                    self.warnings.append(
+                    self._note(
+                        "unread-data",
                         f"INFO lists no database, and the user may not select database {database}. It may have keys. "
-                        "To find out, add the ACL rule +select."
+                        "To find out, add the ACL rule +select.",
                     )
                 return
             yield database
@@ -197,19 +206,22 @@ class Scan:
                 claim, count = counted(keys), found[database]
             else:
                 continue
-            self.warnings.append(
+            self._note(
+                "unread-data",
                 f"INFO counts {claim} in database {database}, but SCAN found {count:,}. Stop all writers. If the "
-                "source is a proxy, import the servers behind it."
+                "source is a proxy, import the servers behind it.",
             )
 
     def _check_role(self) -> None:
         info = info_of(self._link)
         risk = "It may lack later writes. If the primary still exists, import it with --replace."
         if info.get("master_link_status", "up") != "up":
-            self.warnings.append(f"The source is a replica without contact to its primary. {risk}")
+            self._note("stale-replica", f"The source is a replica without contact to its primary. {risk}")
         elif (seconds := int(info.get("master_last_io_seconds_ago", 0))) > PRIMARY_SILENCE_SECONDS_MAX:
             # The primary may be idle and send its pings rarely, or it may hang.
-            self.warnings.append(f"The source is a replica that last heard from its primary {seconds} s ago. {risk}")
+            self._note(
+                "stale-replica", f"The source is a replica that last heard from its primary {seconds} s ago. {risk}"
+            )
         if info.get("cluster_enabled") == "1":
             self._check_shards()
 
@@ -219,12 +231,12 @@ class Scan:
         except Rejected as error:
             is_denied = error.code == "NOPERM"
             remedy = "To find out, add the ACL rule +cluster|info." if is_denied else "Import each primary."
-            self.warnings.append(f"The source is part of a Redis Cluster that may have other shards. {remedy}")
+            self._note("shard", f"The source is part of a Redis Cluster that may have other shards. {remedy}")
             return
         # A node that has just started reports the size 1 in any cluster.
         if not {b"cluster_state:ok", b"cluster_size:1"} <= {*lines}:
-            self.warnings.append(
-                "The source has only the keys of its own slots in a Redis Cluster. Import each primary."
+            self._note(
+                "shard", "The source has only the keys of its own slots in a Redis Cluster. Import each primary."
             )
 
 

@@ -16,6 +16,7 @@ from mufakat_server.services.protocols.redis.rdb.errors import MissingLzf, Other
 from mufakat_server.services.protocols.redis.rdb.files import Record, Skipped, read_file
 from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError, reason, unreadable
 
+from .gaps import Gap
 from .link import Endpoint, Link, Rejected
 from .scanning import PAGE_KEYS_MAX, SKEW_SECONDS_MAX, Scan, info_of, time_ms_of
 from .wording import BACKUP_ADVICE, counted
@@ -44,7 +45,7 @@ class Source(Protocol):
     #: Sentences for the report.
     notes: list[str]
     #: The reasons to believe that data is missing, as of the last complete call of `records`.
-    warnings: list[str]
+    gaps: list[Gap]
     #: The share of the source that `records` has read.
     fraction: float
 
@@ -74,7 +75,7 @@ class FileSource:
         self.name, self.policy, self.fraction = str(path), "", 0.0
         self.is_replica = False
         self.notes: list[str] = []
-        self.warnings: list[str] = []
+        self.gaps: list[Gap] = []
 
     def records(self) -> Iterator[Record | Skipped]:
         properties = {CHANGED_KEYS_PROPERTY: b""}
@@ -99,10 +100,10 @@ class FileSource:
             ) from error
         except (RdbError, MissingLzf) as error:
             raise ClusterError(f"{self.name} cannot be imported: {error}.") from error
-        changed, self.warnings = properties[CHANGED_KEYS_PROPERTY], []
+        changed, self.gaps = properties[CHANGED_KEYS_PROPERTY], []
         if re.fullmatch(rb"\d{1,19}", changed):
             loss = f"The export of this file dropped the JSON type or the tags of {counted(int(changed))}."
-            self.warnings.append(f"{loss} {BACKUP_ADVICE}")
+            self.gaps.append(Gap("lost-types", f"{loss} {BACKUP_ADVICE}"))
 
 
 class ServerSource:
@@ -112,7 +113,7 @@ class ServerSource:
         self._endpoint = _endpoint_of(url, certificates)
         self.name, self.fraction = f"Redis at {self._endpoint}", 0.0
         self.notes: list[str] = []
-        self.warnings: list[str] = []
+        self.gaps: list[Gap] = []
         with self._connected() as link:
             info, time_ms = info_of(link), time_ms_of(link)
         skew_seconds = 0 if time_ms is None else abs(time_ms - wall_us() // 1000) // 1000
@@ -138,7 +139,7 @@ class ServerSource:
                     yield record
             except MissingLzf as error:
                 raise ClusterError(f"{self.name} cannot be imported: {error}.") from error
-        self.warnings = scan.warnings
+        self.gaps = scan.gaps
 
     @contextmanager
     def _connected(self) -> Iterator[Link]:

@@ -20,6 +20,7 @@ from mufakat_server.services.protocols.redis.rdb.values import type_name, withou
 from mufakat_server.services.protocols.redis.resp.expiry_options import LONGEST_MS
 from mufakat_server.services.tools.launcher.printing import with_progress
 
+from .gaps import Gap
 from .snapshot import Snapshot
 from .sources import Source
 from .wording import Place
@@ -49,7 +50,7 @@ class Survey:
     #: The reason -> the data that cannot be stored.
     unsupported: dict[str, list[Place]] = field(default_factory=dict)
     #: The reasons to believe that the source has not shown all data.
-    warnings: list[str] = field(default_factory=list)
+    gaps: list[Gap] = field(default_factory=list)
     #: The cache's names of the keys that the cluster lacks, has with another value or expiry, or has alone.
     missing: set[str] = field(default_factory=set)
     different: set[str] = field(default_factory=set)
@@ -71,7 +72,7 @@ def survey(source: Source, snapshot: Snapshot, limits: SizeLimits, activity: str
             found.unsupported.setdefault(obstacle, []).append((record.database, record.key))
         else:
             _add(found, record, size, snapshot)
-    found.warnings = source.warnings
+    found.gaps = source.gaps
     now_ms = wall_us() // 1000
     found.extra = {name for name in found.extra if _live(snapshot.record(snapshot.lines[name]), now_ms)}
     return found

@@ -26,7 +26,7 @@ def export(tmp_path, capsys):
         source = FileSource(file)
         records = [*source.records()]
         output = capsys.readouterr().out
-        return SimpleNamespace(output=output, data=file.read_bytes(), records=records, warnings=source.warnings)
+        return SimpleNamespace(output=output, data=file.read_bytes(), records=records, gaps=source.gaps)
 
     return run
 
@@ -56,7 +56,7 @@ def test_value_is_reported_exactly_if_an_import_would_change_its_json(export, tm
 
     changes = json.loads(to_json(result.records[0].value)) != json.loads(stored)
     assert ('clients: 1 key ("key")' in result.output, "`mufakat restore`" in result.output) == (changes, changes)
-    assert len(result.warnings) == changes
+    assert len(result.gaps) == changes
 
 
 def test_lost_tags_are_reported(export, tmp_path):
@@ -67,7 +67,7 @@ def test_lost_tags_are_reported(export, tmp_path):
     result = export(snapshot_of(log, tmp_path))
 
     assert 'lacks those of some keys: 1 key ("tagged")' in result.output
-    assert "the tags of 1 key" in result.warnings[0]
+    assert "the tags of 1 key" in result.gaps[0].text
 
 
 @needs_redis
@@ -75,7 +75,7 @@ def test_redis_loads_a_file_that_records_a_loss(export, tmp_path):
     log = cache()
     log.apply(Put("enabled", b"false", "node1"))
 
-    assert export(snapshot_of(log, tmp_path)).warnings
+    assert export(snapshot_of(log, tmp_path)).gaps
     with real_server("redis-server", tmp_path) as client:
         assert client.get("enabled") == b"false"
 

@@ -56,7 +56,7 @@ def server(start):
 
 def read(server, user=""):
     source = open_source(f"redis://{user}127.0.0.1:{server.port}", Certificates())
-    return list(source.records()), " ".join(source.warnings)
+    return list(source.records()), " ".join(f"{each.kind}: {each.text}" for each in source.gaps)
 
 
 def reader_with(server, rules):
