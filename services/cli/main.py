@@ -26,6 +26,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import (
     kill_leader,
     kill_nodes,
     start_nodes,
+    start_until_ready,
     stop_nodes,
     thaw_nodes,
 )
@@ -178,9 +179,15 @@ def down_command(wipe: bool) -> None:
 @main.command("start")
 @click.argument("node", nargs=-1, required=True)
 @TIMEOUT
-def start_command(node: tuple[str, ...], timeout_seconds: float | None) -> None:
-    """Start nodes that were stopped or killed."""
-    start_nodes(LauncherContext.from_environ(timeout_seconds), node)
+@click.option("--allow-unready", is_flag=True, help="Wait only until the nodes respond, such as before `member add`.")
+def start_command(node: tuple[str, ...], timeout_seconds: float | None, *, allow_unready: bool) -> None:
+    """Start nodes that were stopped or killed, and wait until they are ready.
+
+    The command fails if a node stays unready, for example without a majority or with a wiped disk. The node keeps
+    running.
+    """
+    start = start_nodes if allow_unready else start_until_ready
+    start(LauncherContext.from_environ(timeout_seconds), node)
 
 
 @main.command("stop")

@@ -41,7 +41,7 @@ def wait_on_disk(cluster: Cluster, node_id: str, group: str) -> None:
 
 
 @pytest.mark.long
-def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined, monkeypatch, capsys):
+def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined, monkeypatch):
     """Known bug 58: the node may have lost votes or entries, so it must not vote, lead or serve in that group.
 
     A repair moves the corrupt files aside, and the node catches up from its peers.
@@ -56,8 +56,8 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     kill_nodes(combined.surroundings, [victim])
     damaged = damage_log(folder).read_bytes()
 
-    start_nodes(combined.surroundings, [victim])
-    assert f"Warning: {victim} cannot use its data of cache." in capsys.readouterr().err
+    started = mufakat(combined.surroundings.home, "start", victim)
+    assert (started.exit_code, f"Data is damaged:\n  {victim}, cache:" in started.stderr) == (1, True)
     wait_until(lambda: set(reasons(port)) == {"cache"})
     reason = reasons(port)["cache"]
     status, refused = call(port, "/cache/put", {"key": "k", "val": 1})
@@ -132,7 +132,7 @@ def test_repair_is_rejected_without_a_majority_of_healthy_voters(combined):
 
 def add_empty_node(cluster: Cluster, node_id: str) -> None:
     """Starts a node with an empty disk, adds it as a member, and waits until it is ready."""
-    start_nodes(cluster.surroundings, [node_id])
+    assert mufakat(cluster.surroundings.home, "start", "--allow-unready", node_id).exit_code == 0
     added = mufakat(cluster.surroundings.home, "member", "add", node_id, f"127.0.0.1:{cluster.port(node_id)}")
     assert added.exit_code == 0, added.output
     cluster.start(node_id)

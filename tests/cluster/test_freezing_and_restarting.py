@@ -64,7 +64,7 @@ def test_node_that_was_frozen_by_hand_is_shown_without_a_probe(stubs, monkeypatc
     assert asked == {"node1", "node2"}
     assert re.search(r"node3 +lock .* frozen", text) and "node3: is frozen; `mufakat thaw node3` resumes it" in text
     assert ("frozen", pids(stubs)["node3"]) == (rows["nodes"][2]["state"], rows["nodes"][2]["pid"])
-    assert (started.exit_code, "but is frozen; `mufakat thaw node3`" in started.output) == (0, True)
+    assert (started.exit_code, "but is frozen; `mufakat thaw node3`" in started.output) == (1, True)
     assert (upped.exit_code, upped.stderr) == (1, f"Not all nodes are ready. {THAW}\n")
     assert "node3 serves" in mufakat(stubs.home, "logs", "node3").output
 

@@ -10,9 +10,10 @@ import pytest
 from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.services.server.process_file import probe_lock
 from mufakat_server.services.tools.launcher.access import call as ask_once
-from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
+from mufakat_server.services.tools.launcher.inspection import waiting
 from mufakat_server.services.tools.launcher.inspection.local_view import LocalNode, cluster_view_of
 from tests.cluster.tools import GROUPS, Cluster, ask, call, mufakat, reasons, start_node, wait_until
 
@@ -57,7 +58,7 @@ def newcomer(cluster: Cluster, port: int) -> Iterator[None]:
 
 
 @pytest.mark.long
-def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined, capsys, monkeypatch):
+def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined, monkeypatch):
     """`/readyz` names the command that the operator must run (known bug 63)."""
     leader, home = combined.leader("lock"), combined.surroundings.home
     wiped = next(node.id for node in combined.backend.topology.nodes if node.id != leader)
@@ -73,19 +74,22 @@ def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined,
     assert mufakat(home, "member", "remove", "node9").exit_code == 1
     kill_nodes(combined.surroundings, [wiped])
     shutil.rmtree(home.root / "combined" / wiped / "data")
-    monkeypatch.setattr(f"{start_nodes.__module__}.ADMISSION_SECONDS_MAX", 30)
-    start_nodes(combined.surroundings, [wiped])
-
-    assert f"Warning: {wiped} is not ready: its data directory is not the one" in capsys.readouterr().err
+    monkeypatch.setattr(waiting, "BLOCKED_SECONDS_MAX", 0)
+    assert mufakat(home, "start", "--allow-unready", wiped).exit_code == 0
     wait_says(port, f"`mufakat member remove {wiped}`")
+
+    started = mufakat(home, "start", wiped)
+    assert (started.exit_code, f"{wiped} is not ready: its data directory is not" in started.stderr) == (1, True)
     health = call(port, "/health")[1]
     assert {each["term"] for each in health["groups"].values()} == {0}
 
     assert mufakat(home, "member", "remove", wiped).exit_code == 0
     wait_says(port, "not a member of the group")
+    assert mufakat(home, "start", wiped).exit_code == 1
     assert mufakat(home, "member", "add", wiped, f"127.0.0.1:{port}").exit_code == 0
 
     wait_until(lambda: not reasons(port))
+    assert mufakat(home, "start", wiped).exit_code == 0
     wait_until(lambda: all(members(each).get(wiped) == "voter" for each in combined.ports()))
     assert mufakat(home, "member", "list", "--group", "lock").output.count("voter") == 3
 

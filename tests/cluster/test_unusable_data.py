@@ -1,10 +1,13 @@
-"""Tests the commands with nodes whose data is too new or damaged. `test_upgrade.py` uses real nodes."""
+"""Tests the commands with nodes that cannot become ready. `test_upgrade.py` uses real nodes."""
+
+from dataclasses import replace
 
 import pytest
 
-from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, start_until_ready, stop_nodes
 from mufakat_server.services.tools.launcher.commands.up_and_down import up
 from mufakat_server.services.tools.launcher.errors import ClusterError
+from mufakat_server.services.tools.launcher.inspection import waiting
 from tests.cluster.tools import NODES, mark, mufakat
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -12,11 +15,12 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 ADVICE = "The data needs no repair. Install a release that supports log version 9, then restart"
 
 
-def test_start_status_and_repair_name_the_release_for_a_node_of_34a1b20(stubs, capsys):
+def test_start_status_and_repair_name_the_release_for_a_node_of_34a1b20(stubs):
     """That release reports the data as damaged, and would move it aside if the command asked for it."""
     stop_nodes(stubs, ["node2"])
     mark(stubs, "node2", "too_new")
-    start_nodes(stubs, ["node2"])
+    with pytest.raises(ClusterError) as start:
+        start_until_ready(stubs, ["node2"])
 
     status, repair = mufakat(stubs.home, "status"), mufakat(stubs.home, "repair", "node2")
 
@@ -25,8 +29,27 @@ def test_start_status_and_repair_name_the_release_for_a_node_of_34a1b20(stubs, c
         "The other nodes run stub.\n"
     )
     assert (repair.exit_code, repair.output) == (1, f"Nothing was changed. {told}")
-    assert told in capsys.readouterr().out
+    assert f"{start.value}\n" == told
     assert told in status.output and "does not serve the group" not in status.output
+
+
+def test_start_fails_if_the_node_stays_unready(stubs):
+    stop_nodes(stubs, ["node2"])
+    mark(stubs, "node2", "unready")
+    start_nodes(stubs, ["node2"])
+
+    with pytest.raises(ClusterError, match=r"node2 \(lock: no leader is known\)"):
+        start_until_ready(replace(stubs, timeout_seconds=1), ["node2"])
+    assert mufakat(stubs.home, "start", "node2", "--allow-unready").exit_code == 0
+
+
+def test_start_without_a_majority_fails_early_and_names_the_other_nodes(stubs, monkeypatch):
+    monkeypatch.setattr(waiting, "BLOCKED_SECONDS_MAX", 0)
+    stop_nodes(stubs, NODES, is_forced=True)
+    mark(stubs, "node1", "unready")
+
+    with pytest.raises(ClusterError, match=r"without a majority\. node2 is stopped; `mufakat start node2` starts it"):
+        start_until_ready(stubs, ["node1"])
 
 
 def test_up_fails_without_waiting_if_all_nodes_are_too_old(surroundings, request_combined):

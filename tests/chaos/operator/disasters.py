@@ -178,7 +178,7 @@ def recover_from_one(world: World, chance: random.Random):
             world.mufakat("recover", str(world.data_dir(survivor)), "--yes", cut_off=(signal.SIGKILL, 0.6))
         world.require(world.mufakat("recover", str(world.data_dir(survivor)), "--yes"), 0)
         for node_id in (survivor, *others):
-            world.require(world.mufakat("start", node_id), 0)
+            world.require(world.mufakat("start", node_id, *["--allow-unready"] * (node_id != survivor)), 0)
             if node_id == survivor and not wait(lambda: is_ready(world.port(survivor)), READY_SECONDS_MAX):
                 raise world.fault(f"{survivor} is not ready alone after it was recovered")
             if node_id != survivor:

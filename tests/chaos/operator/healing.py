@@ -54,7 +54,7 @@ def _do_next(world: World) -> bool:
         _up(world)
         return False
     if down:
-        world.mufakat("start", *down)
+        world.mufakat("start", "--allow-unready", *down)
         return False
     for row in rows:
         command = _command_for(row)

@@ -10,15 +10,14 @@ from dataclasses import replace
 import click
 
 from mufakat_cli.output import confirm
-from mufakat_cli.reports import GroupReport, NodeReport
+from mufakat_cli.reports import GroupReport
 
 from ..backends.backend import Backend, NodeProcess
 from ..errors import ClusterError
 from ..home import DOWN, UP, Cluster, Home
 from ..inspection.local_view import LocalView, cluster_view_of
-from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live
-from ..node_client import fetch_statuses
-from ..printing import echo, warn
+from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live, wait_started
+from ..printing import echo
 from ..topology import Node
 from .up_and_down import LauncherContext
 
@@ -27,9 +26,6 @@ NEW_LEADER_SECONDS_MAX = 30.0
 
 #: Interval at which `kill-leader` polls for the new leader. The printed election time is only this precise.
 LEADER_POLL_SECONDS = 0.01
-
-#: `start` waits this long for a leader to admit or refuse a node that has no data.
-ADMISSION_SECONDS_MAX = 3.0
 
 
 def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
@@ -65,31 +61,13 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     wait_live(backend, missing, timeout_seconds=context.timeout_seconds)
     for node in missing:
         echo(f"{node.id} is running{_pid(backend.process_of(node))} on {backend.host}:{node.client_port}.")
-    reports = _settled_reports(backend, missing)
-    if any(report.needed_releases for report in reports):
-        echo(cluster_view_of(backend).too_old(node_ids))
-    # These warnings do not change the exit code, because scripts run `member add` or `repair` next.
-    for report in reports:
-        if report.refused and not report.needed_releases:
-            warn(f"{report.id} cannot use its data of {', '.join(report.refused)}. `mufakat doctor` says why.")
-        if why := _why_empty(report):
-            warn(f"{report.id} is not ready: {why}.")
 
 
-def _settled_reports(backend: Backend, nodes: Sequence[Node]) -> list[NodeReport]:
-    """Returns the reports of the responding nodes. Waits briefly until a leader admits or refuses each empty node."""
-    for _ in poll(ADMISSION_SECONDS_MAX):
-        statuses = fetch_statuses({node.id: backend.client(node) for node in nodes}).values()
-        reports = [each for each in statuses if not isinstance(each, str)]
-        if all("`mufakat member add" in why for why in filter(None, map(_why_empty, reports))):
-            break
-    return reports
-
-
-def _why_empty(report: NodeReport) -> str:
-    """Returns why the node is not ready in a group of which it has no data, or "" if there is no such group."""
-    empty = [name for name in report.not_ready if name in report.groups and not report.groups[name].last_index]
-    return report.not_ready[empty[-1]] if empty else ""
+def start_until_ready(context: LauncherContext, node_ids: Sequence[str]) -> None:
+    """Like `start_nodes`, but also waits until the nodes are ready. Raises ClusterError if one stays unready."""
+    start_nodes(context, node_ids)
+    backend = context.require_backend()
+    wait_started(backend, backend.topology.select(node_ids), timeout_seconds=context.timeout_seconds)
 
 
 def _faults(backend: Backend, nodes: Sequence[Node]) -> dict[str, str]:

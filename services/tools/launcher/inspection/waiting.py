@@ -32,6 +32,9 @@ COPY_STUCK_SECONDS_MAX = 600.0
 #: Timeout for an election, in commands that need a leader.
 ELECTION_SECONDS_MAX = 10.0
 
+#: `start` fails if a node has needed an operator for this long. Until then, a new leader may still admit it.
+BLOCKED_SECONDS_MAX = 5.0
+
 POLL_SECONDS = 0.1
 SLOW_POLL_SECONDS = 1.0
 
@@ -203,19 +206,61 @@ def wait_ready(
     def look(view: LocalView, waited: float) -> Reasons:
         asked = [member for member in view.nodes if member.id in ids]
         waiting = {each.id: why for each in asked if not each.is_removed and (why := each.reasons())}
-        # A node's release may be too old to read its data. Wait for all nodes, to report every such node.
-        if all(each.report for each in asked) and (too_old := view.too_old(waiting)):
-            raise ClusterError(too_old)
-        reports = {each.id: each.report for each in asked if each.report}
-        damaged = {id: each.refused for id, each in reports.items() if each.refused and not each.needed_releases}
-        # Before reporting damage, give the healthy nodes time to become ready, because a repair needs them.
-        if damaged.keys() & waiting and (waiting.keys() <= damaged.keys() or waited > ELECTION_SECONDS_MAX):
-            raise ClusterError(_describe_damage(damaged))
+        _check_data(view, asked, waiting, waited)
         return waiting
 
     return _wait(
         backend, look, count=len(ids), goal="ready", timeout_seconds=timeout_seconds, stuck_seconds=stuck_seconds
     )
+
+
+def wait_started(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float | None) -> None:
+    """Like `wait_ready`, but a removed node is not ready. Also fails early if only an operator can help a node."""
+    ids = {node.id for node in nodes}
+    unblocked_at = 0.0
+
+    def look(view: LocalView, waited: float) -> Reasons:
+        nonlocal unblocked_at
+        asked = [member for member in view.nodes if member.id in ids]
+        waiting = {each.id: why for each in asked if (why := each.reasons() or _all_reasons(each))}
+        _check_data(view, asked, waiting, waited)
+        obstacles = [text for each in asked if (text := _obstacle(view, each, waiting.get(each.id, {})))]
+        if not obstacles:
+            unblocked_at = waited
+        elif waited - unblocked_at >= BLOCKED_SECONDS_MAX:
+            raise ClusterError("\n".join([*obstacles, "The nodes keep running."]))
+        return waiting
+
+    _wait(
+        backend, look, count=len(ids), goal="ready", timeout_seconds=timeout_seconds, stuck_seconds=STUCK_SECONDS_MAX
+    )
+
+
+def _all_reasons(member: LocalNode) -> dict[str, str]:
+    return member.report.not_ready if member.report else {}
+
+
+def _obstacle(view: LocalView, member: LocalNode, reasons: dict[str, str]) -> str:
+    """Returns why the node needs an operator, or "" if it may become ready by itself."""
+    groups = [group for group in reasons if group]
+    # A reason names a command if the node cannot remove the cause. All releases report such reasons.
+    if advice := [reasons[group] for group in groups if "`mufakat " in reasons[group]]:
+        return f"{member.id} is not ready: {advice[0]}."
+    if lost := [group for group in groups if not view.has_majority(group)]:
+        return f"{member.id} cannot become ready without a majority. {' '.join(view.absences(*lost))}"
+    return ""
+
+
+def _check_data(view: LocalView, asked: Sequence[LocalNode], waiting: Reasons, waited: float) -> None:
+    """Raises ClusterError if one of the nodes cannot use its data."""
+    # A node's release may be too old to read its data. Wait for all nodes, to report every such node.
+    if all(each.report for each in asked) and (too_old := view.too_old(waiting)):
+        raise ClusterError(too_old)
+    reports = {each.id: each.report for each in asked if each.report}
+    damaged = {id: each.refused for id, each in reports.items() if each.refused and not each.needed_releases}
+    # Before reporting damage, give the healthy nodes time to become ready, because a repair needs them.
+    if damaged.keys() & waiting and (waiting.keys() <= damaged.keys() or waited > ELECTION_SECONDS_MAX):
+        raise ClusterError(_describe_damage(damaged))
 
 
 def _describe_damage(damaged: dict[str, dict[str, str]]) -> str:

@@ -166,7 +166,7 @@ def _apply(found: list[GroupDisk]) -> None:
 
 def _print_next_steps(found: list[GroupDisk]) -> None:
     echo(f"Next: start {found[0].node} alone and wait until it is ready. Then, for each other node: move away its")
-    echo("folders of the recovered groups, start it, and add it:")
+    echo("folders of the recovered groups, start it (`mufakat start` needs `--allow-unready`), and add it:")
     for command in _commands(found) or ["mufakat member add ID HOST:PORT"]:
         echo(f"  {command}")
     echo("A node that still has its old folder cannot join, because its data has the old group identity.")
