@@ -151,7 +151,8 @@ class Items(Answer, kw_only=True):
 
 
 class Row(Struct, kw_only=True):
-    """The metadata of one cache line. `type` is its Redis type; a JSON value always has the type `string`."""
+    """The metadata of one cache line. `type` is its Redis type; a JSON value always has the type `string`.
+    `evictable` is true for a copy, which the default policy may evict."""
 
     key: str
     type: str
@@ -161,6 +162,7 @@ class Row(Struct, kw_only=True):
     tags: list[str]
     pending: list[str] | None
     expires_in_s: float | None
+    evictable: bool
 
 
 class LineShown(Row, kw_only=True):

@@ -53,6 +53,9 @@ class ItemBody(Struct, forbid_unknown_fields=True):
     ttl: Ttl | None = None
     if_version: Annotated[Version | None, Meta(description="0: only if absent")] = None
     tags: TagList = []
+    evictable: Annotated[bool | None, Meta(description="whether the value is a copy, which a full cache evicts")] = (
+        None
+    )
 
 
 class PutBody(ItemBody, forbid_unknown_fields=True):
@@ -172,6 +175,18 @@ def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | Non
     return key, value, ttl_ms_of(body.ttl), body.if_version, tags_of(context, body.tags) if body.tags else ()
 
 
+def is_copy(item: ItemBody, *, is_plain: bool, is_fill: bool = False) -> bool:
+    """Returns whether the default policy may evict the value. A commit and a conditional write are not plain."""
+    if item.evictable is not None:
+        return item.evictable
+    return is_plain and (is_fill or item.ttl is not None or bool(item.tags))
+
+
+def copies_of(items: list[ItemBody], *, is_plain: bool) -> tuple[int, ...]:
+    """Returns the positions of the copies."""
+    return tuple([position for position, item in enumerate(items) if is_copy(item, is_plain=is_plain)])
+
+
 def _check_size(context: NodeContext, value: bytes) -> None:
     """The general limit counts JSON. A higher limit of the cache omits the quotes of a string and counts `$bytes`
     decoded, so that the largest Redis value can be written here too."""
@@ -208,7 +223,8 @@ def conditional_write_of(context: NodeContext, body: CommitBody) -> ConditionalW
         raise bad_request("The commit is empty; provide `items`, `delete` or `if_versions`.")
     if count > KEYS_MAX:
         raise bad_request(f"The request names {count} keys; at most {KEYS_MAX} are allowed.")
-    return ConditionalWrite(tuple(versions.items()), tuple(changes), context.node_id)
+    copies = copies_of(body.items, is_plain=False)
+    return ConditionalWrite(tuple(versions.items()), tuple(changes), context.node_id, copies=copies)
 
 
 def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:

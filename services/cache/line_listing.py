@@ -24,6 +24,7 @@ from .layouts import type_of
 from .local.invalidations import pending_of
 from .reading import wait_settled
 from .replica import replica_of
+from .replicated.eviction_policies import COPY_CATEGORIES
 from .replicated.line import Line
 from .replicated.machine import CacheMachine
 from .replicated.store import LineStore
@@ -89,4 +90,5 @@ def _row(context: NodeContext, store: LineStore, found: Line, now_ms: int) -> Ro
         tags=list(found.tags),
         pending=None,
         expires_in_s=None if deadline_ms is None else (deadline_ms - now_ms) / 1000,
+        evictable=found.category in COPY_CATEGORIES,
     )

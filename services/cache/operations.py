@@ -117,10 +117,15 @@ def _register_metrics(context: NodeContext, node: CacheReplica, local: LocalCach
     example=_KEY | {"val": _VALUE},
 )
 async def put(call: Call[CacheMachine], body: bodies.PutBody) -> answers.Written | NotKept:
-    """Write a value. With `if_version`, write only if the key has that version."""
+    """Write a value. With `if_version`, write only if the key has that version.
+
+    By default, a full cache evicts only *copies*. A value is a copy if it has `ttl`, `tags` or `lease`, but no
+    `if_version`. The field `evictable` overrides that.
+    """
     context = call.context
     key, value, ttl_ms, if_version, tags = bodies.item_of(context, body)
-    command = Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease, body.keep_copy)
+    is_copy = bodies.is_copy(body, is_plain=if_version is None, is_fill=body.lease is not None)
+    command = Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease, body.keep_copy, is_copy)
     return done_of(await write(call, command, len(key) + len(value)), answers.Written)
 
 
@@ -239,14 +244,17 @@ def _tags(body: Any) -> Iterable[str]:
 async def mput(call: Call[CacheMachine], body: bodies.PutManyBody) -> answers.Written | NotKept:
     """Write several values atomically.
 
-    The request takes one log entry, unless it is large.
+    The request takes one log entry, unless it is large. If one item has `if_version`, only `evictable` makes a value
+    a copy.
     """
     context = call.context
     # Omit empty tags, so that nodes of older releases can decode the item.
     items = tuple(item if item[-1] else item[:-1] for item in (bodies.item_of(context, each) for each in body.items))
     if len({key for key, *_ in items}) < len(items):
         raise bad_request("The field `items` contains a key twice; list each key once.")
-    return done_of(await write(call, PutMany(items, context.node_id), bodies.size_of(body.items)), answers.Written)
+    copies = bodies.copies_of(body.items, is_plain=all([item.if_version is None for item in body.items]))
+    command = PutMany(items, context.node_id, copies)
+    return done_of(await write(call, command, bodies.size_of(body.items)), answers.Written)
 
 
 @cache.answers(
@@ -259,7 +267,8 @@ async def mput(call: Call[CacheMachine], body: bodies.PutManyBody) -> answers.Wr
 async def commit(call: Call[CacheMachine], body: bodies.CommitBody) -> answers.Committed | NotKept:
     """Write and remove several values atomically.
 
-    The request takes one log entry, unless it is large.
+    The request takes one log entry, unless it is large. Only `evictable` makes a value a copy, which a full cache may
+    evict.
     """
     command = bodies.conditional_write_of(call.context, body)
     result = await write(call, command, bodies.size_of(body.items, *body.delete, *body.if_versions))

@@ -7,14 +7,16 @@ gets its own entry, or several if it is large.
 from contextlib import suppress
 from typing import overload
 
+from msgspec.structs import replace
+
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.raft.errors import NoLeader, NotKnownToAll, OutcomeUnknown, Reserved
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.replicated.versions import LARGE_REQUESTS_SINCE, since
+from mufakat_server.services.base.replicated.versions import COPIES_SINCE, LARGE_REQUESTS_SINCE, since
 
 from .local.parts import local_cache
 from .local.write_batcher import WriteCommand
-from .replicated.commands import ConditionalWrite, Joined, Piece, Put
+from .replicated.commands import ConditionalWrite, Joined, Piece, Put, PutMany
 from .replicated.machine import CacheMachine
 from .replicated.results import ConditionalWriteResult, WriteResult
 from .replicated.room import upload_refusal
@@ -38,6 +40,9 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
     write_batcher = local_cache(context).write_batcher
     if size > (limits := limits_of(context)).command_bytes:
         raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The write has {size} bytes") + ".")
+    if machine.version < COPIES_SINCE:
+        # Like all lines of that time, the value is protected once the version rises.
+        command = _without_copies(command)
     if size > WHOLE_BYTES_MAX and machine.version >= LARGE_REQUESTS_SINCE:
         return write_batcher.on_result(command, await _write_in_pieces(call, command))
     # A variable for the store would keep it in memory through the traceback of a failed write.
@@ -49,14 +54,27 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
         try:
             if may_batch and type(command) is Put:
                 item = (command.key, command.value, command.ttl_ms, None)
-                return await write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
+                tagged = (*item, command.tags) if command.tags else item
+                return await write_batcher.write(tagged, call.deadline_ms, is_copy=command.is_copy)
             write_batcher.close()
-            return write_batcher.on_result(command, await call.replicate(command))
+            return write_batcher.on_result(
+                command, await call.replicate_at(call.node(), command, _without_copies(command))
+            )
         except Reserved:
             # On a stream, a retry could overwrite a later write of the same client.
             if call.stays_connected or context.environment.clock_ms() >= call.deadline_ms:
                 raise
             may_batch = False
+
+
+def _without_copies(command: WriteCommand) -> WriteCommand:
+    """Returns the command as it is before `COPIES_SINCE`. This form also identifies the request, so that a retry is
+    recognized after the version has risen."""
+    if type(command) is Put and command.is_copy:
+        return replace(command, is_copy=False)
+    if isinstance(command, PutMany | ConditionalWrite) and command.copies:
+        return replace(command, copies=())
+    return command
 
 
 async def _write_in_pieces(call: Call[CacheMachine], command: WriteCommand) -> WriteResult:
@@ -77,7 +95,7 @@ async def _write_in_pieces(call: Call[CacheMachine], command: WriteCommand) -> W
         # Waiting is cheaper than a new upload. The leader delays each rejection.
         with suppress(Reserved):
             # After a rejection, this entry drops the pieces, and finds the response to an earlier attempt.
-            result = await call.replicate_at(call.node(), joined, command)
+            result = await call.replicate_at(call.node(), joined, _without_copies(command))
             return rejection if rejection and result.get("reason") == "overloaded" else result
 
 

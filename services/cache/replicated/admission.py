@@ -16,8 +16,10 @@ from math import inf
 
 from msgspec import Struct, field
 
+from mufakat_server.services.base.replicated.versions import COPIES_SINCE
+
 from .commands import BOOKKEEPING, DRAINING, ENQUEUING
-from .eviction_policies import CATEGORIES, RESERVE_DIVISOR, Policy
+from .eviction_policies import CATEGORIES, COPIES_LRU, COPY, EXPIRING, RESERVE_DIVISOR, Policy
 from .limits import TAG_OVERHEAD_BYTES
 from .line import Line, counted_bytes_of
 from .results import WriteResult
@@ -58,6 +60,17 @@ class Usage(Struct, array_like=True):
         self.bytes[category] += size
         self.tags[category] += sum([len(line.tags) for line in lines if line.tags])
         return size
+
+    def stored(self) -> list[list[int]]:
+        """Returns the form for a snapshot. It omits the categories of copies if they are empty, because a snapshot
+        before `COPIES_SINCE` must not have them."""
+        columns = [self.lines, self.bytes, self.tags]
+        return columns if any(any(each[COPY:]) for each in columns) else [each[:COPY] for each in columns]
+
+    def complete(self) -> None:
+        """Adds the categories that `stored` has omitted."""
+        for each in (self.lines, self.bytes, self.tags):
+            each.extend([0] * (len(CATEGORIES) - len(each)))
 
     def total(self, selected: tuple[bool, ...]) -> list[int]:
         """Returns the lines, bytes and tags of the selected categories."""
@@ -124,6 +137,7 @@ class Admission:
         purpose: int,
         distinct_tags: int,
         unsettled: Growth | None,
+        version: int,
     ) -> WriteResult | None:
         """Returns the result for a write that does not fit, or None. `unsettled` was admitted earlier."""
         protects, tags_after = policy.protects, distinct_tags + growth.new_tags
@@ -134,19 +148,21 @@ class Admission:
         after = counted(growth.added_to(total, protects, protects), tags_after)
         with_own = counted(growth.added_to(total, protects, ALL_CATEGORIES), tags_after)
         is_enqueuing = growth.is_enqueuing(purpose, protects)
+        # Such a string may be the result of a job, but also a cached page. Pages must not lock the workers out.
+        is_halved = purpose == BOOKKEEPING and policy is COPIES_LRU and growth.written.lines[EXPIRING] > 0
         for position, name in enumerate(_LIMITS):
             limit = limits[name]
             ceiling = quota = policy.quota(limit)
             lowest = self._note_usage(name, limit, before[position])
             if purpose in RESERVE_DIVISORS:
-                ceiling = max(quota, lowest) + limit // RESERVE_DIVISORS[purpose]
+                ceiling = max(quota, lowest) + limit // RESERVE_DIVISORS[purpose] // (2 if is_halved else 1)
             if after[position] > ceiling and (is_enqueuing or after[position] > before[position]):
                 problem = f"Keys that the policy {policy.name} never evicts would exceed their share ({quota}) of"
             elif with_own[position] > max(limit, before[position], after[position]):
                 problem = "This write and the keys that cannot be evicted would exceed"
             else:
                 continue
-            advice = "delete some keys, or raise the limit with /admin/limits"
+            advice = _advice(name, limit, version)
             return quota_refusal(name, limit, f"{problem} the cache's `{name}` of {limit}; {advice}.")
         return None
 
@@ -169,6 +185,16 @@ class Admission:
         lowest = usage if known is None or known[0] != limit else min(known[1], usage)
         self.lowest[name] = [limit, lowest]
         return lowest
+
+
+def _advice(name: str, limit: int, version: int) -> str:
+    # A snapshot can contain the text (`SenderResults`), so it must be equal on the replicas of all releases.
+    if version < COPIES_SINCE:
+        return "delete some keys, or raise the limit with /admin/limits"
+    return (
+        f'delete some keys, raise the limit with `POST /admin/limits {{"group": "cache", "limits": {{"{name}": '
+        f"{2 * limit}}}}}`, or choose what is evicted with `mufakat cache eviction POLICY`"
+    )
 
 
 def quota_refusal(name: str, limit: int, detail: str) -> WriteResult:

@@ -43,7 +43,7 @@ PutItem = tuple[str, bytes, int | None, int | None] | tuple[str, bytes, int | No
 
 #: `(key, value, ttl_ms, tags, is_pinned)` of one change in a `ConditionalWrite`. A `value` of None removes the line.
 #: `KEEP_VALUE` changes only the expiry, and does nothing if the key is missing. A `ttl_ms` of None means no expiry.
-#: The default policy evicts no pinned line. Before log version 8, only a line with an expiry can be pinned.
+#: `volatile-first` evicts no pinned line. Before log version 8, only a line with an expiry can be pinned.
 Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
 #: `value` of a change that keeps the current value. A real value is JSON, so it is never empty.
 KEEP_VALUE = b""
@@ -97,11 +97,12 @@ class Put(Command[WriteResult], frozen=True):
 
     With `if_version`, the key must have that version; 0 means that it must be missing. With `lease`, the fill lease
     with that token must still be valid. If `keep_copy` is False, the line has no holder until it is read.
+    `is_copy` allows the default policy to evict the line.
     """
 
     OP = "put"
     DESCRIPTION = Description("cache.put", "key", _key)
-    FIELDS_SINCE: ClassVar = {"tags": 0, "lease": 0, "keep_copy": 13}
+    FIELDS_SINCE: ClassVar = {"tags": 0, "lease": 0, "keep_copy": 13, "is_copy": 19}
     key: str
     value: bytes
     node: str
@@ -110,15 +111,19 @@ class Put(Command[WriteResult], frozen=True):
     tags: tuple[str, ...] = ()
     lease: int | None = None
     keep_copy: bool = True
+    is_copy: bool = False
 
 
 class PutMany(Command[WriteResult], frozen=True):
-    """Writes several values atomically. The keys are distinct, because the API rejects duplicates."""
+    """Writes several values atomically. The keys are distinct, because the API rejects duplicates.
+    `copies` has the positions of the items that the default policy may evict."""
 
     OP = "mput"
     DESCRIPTION = Description("cache.mput", "items", _key)
+    FIELDS_SINCE: ClassVar = {"copies": 19}
     items: tuple[PutItem, ...]
     node: str
+    copies: tuple[int, ...] = ()
 
 
 class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
@@ -141,6 +146,7 @@ class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
     replies: the replies for the clients of `node`, which has applied the log up to `seen_index` (`KeptReplies`).
     purpose: the lowest purpose of the write's Redis commands.
     claimed: the keys that are written because they were missing. They may be locks.
+    copies: the positions of the changes whose values the default policy may evict.
     """
 
     OP = "commit"
@@ -149,7 +155,7 @@ class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
     FIELDS_SINCE: ClassVar = {
         "sender": 8, "number": 8, "scripts": 8, "absent_since": 8, "edits": 8, "messages": 8, "subscriptions": 8,
         "uses_reserve": 8, "claims": 8, "missing": 9, "wall_ms": 9, "copied_expiries": 9, "replies": 9,
-        "seen_index": 9, "purpose": 9, "claimed": 9,
+        "seen_index": 9, "purpose": 9, "claimed": 9, "copies": 19,
     }  # fmt: skip
     versions: tuple[tuple[str, int], ...]
     changes: tuple[Change, ...]
@@ -170,6 +176,7 @@ class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
     seen_index: int = 0
     purpose: int = STORING
     claimed: tuple[str, ...] = ()
+    copies: tuple[int, ...] = ()
 
     @classmethod
     def description_of(cls, fields: Packed) -> Description:

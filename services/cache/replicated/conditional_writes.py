@@ -1,7 +1,7 @@
 """Applies a `ConditionalWrite`: checks the versions of the keys that were read, and changes several lines
 atomically."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from operator import attrgetter, itemgetter
 from sys import intern
 
@@ -28,11 +28,14 @@ from .directory import I, M
 from .eviction_policies import (
     CLAIMED,
     CLAIMED_BYTES_MAX,
+    COPY,
     EXPIRING,
+    EXPIRING_COPY,
     LOCK,
     PERMANENT,
     PERMANENT_CATEGORIES,
     PINNED,
+    PINNED_CATEGORIES,
     PINNED_EXPIRING,
     PLAIN,
 )
@@ -52,6 +55,8 @@ FailedEvent = tuple[int, WriteResult]
 SPLICE_WORK, ELEMENTS_PER_WORK = 1, 32
 
 _KEY = itemgetter(0)
+#: The category of a string that replaces such a line depends on that line.
+_INHERITED = PINNED_CATEGORIES | {CLAIMED}
 
 
 def conditional_write(store: LineStore, context: ApplyContext, command: ConditionalWrite) -> ConditionalWriteResult:
@@ -117,7 +122,8 @@ def _apply_changes(store: LineStore, context: ApplyContext, command: Conditional
     for edit in command.edits:
         key, base = edit[0], None if edit[2] is None else line_changes.live(store, context, edit[2])
         edited[key] = apply_edit(context, edit, None if base is None else base.value, known.get(key))
-    written, removed = resolve(store, context, command, rows, edited, store.line, store.time_ms)
+    copies = {command.changes[position][0] for position in command.copies} if command.copies else ()
+    written, removed = resolve(store, context, command, rows, edited, store.line, store.time_ms, copies)
     refusal = eviction.refusal(store, context, rows, written, DRAINING if command.uses_reserve else command.purpose)
     if refusal is not None:
         return rejected(ConditionalWriteResult(ok=False), refusal)
@@ -142,6 +148,7 @@ def resolve(
     edited: Mapping[str, Collection],
     find: Callable[[str], Line | None],
     time_ms: int,
+    copies: Container[str] = (),
 ) -> tuple[list[Written], list[Removed]]:
     """Returns what the changes write and remove, sorted by key. `rows` has the current lines of their keys."""
     sources = dict(command.copied_expiries) if command.copied_expiries else {}
@@ -170,7 +177,9 @@ def resolve(
         is_claimed, is_lock = key in claimed and len(value) <= CLAIMED_BYTES_MAX, False
         if not isinstance(value, bytes):
             category = PINNED if expires_at is None else _expiring_category(source or line, is_claimed)
-        elif is_pinned or is_claimed or (line is not None and line.category >= CLAIMED):
+        elif key in copies:
+            category = COPY if expires_at is None else EXPIRING_COPY
+        elif is_pinned or is_claimed or (line is not None and line.category in _INHERITED):
             category = _string_category(store, context, value, line, source, expires_at, is_pinned, is_claimed)
             is_lock = category == LOCK
         else:
@@ -215,7 +224,7 @@ def _string_category(
     """Returns the category of a Redis client's string that replaces `line`. `source` is the line whose expiry
     the string takes over, if any."""
     is_claimed = is_claimed or (line is not None and line.category == CLAIMED and line.value == value)
-    was_pinned = line is not None and line.category >= PINNED
+    was_pinned = line is not None and line.category in PINNED_CATEGORIES
     if expires_at is None:
         if line is not None and line.expires_at is None and isinstance(line.value, bytes):
             is_pinned = is_pinned or was_pinned

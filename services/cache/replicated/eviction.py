@@ -15,12 +15,12 @@ from math import inf
 from mufakat_server.raft.events import Topic
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.base.replicated.versions import POLICIES_SINCE
+from mufakat_server.services.base.replicated.versions import COPIES_SINCE, POLICIES_SINCE
 
 from . import line_changes
-from .admission import Growth
+from .admission import Growth, counted
 from .commands import STORING, MarkUsed, SetEviction
-from .eviction_policies import DEFAULT_POLICY, LOCK, PERMANENT_CATEGORIES, POLICIES
+from .eviction_policies import COPIES_LRU, COPY_CATEGORIES, LOCK, PERMANENT_CATEGORIES, POLICIES, VOLATILE_FIRST
 from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES, TAG_OVERHEAD_BYTES
 from .line import Line, Written
 from .results import SetEvictionResult, WriteResult
@@ -32,7 +32,7 @@ EVICTED_PER_ENTRY_MAX = 1000
 #: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
 OVERSHOOT_DIVISOR = 16
 
-#: Event topic: the default policy has evicted a string that a Redis client wrote without an expiry.
+#: Event topic: `volatile-first` has evicted a key that was meant to stay (see `_was_meant_to_stay`).
 PERMANENT_EVICTED_TOPIC = Topic[None]("cache.permanent_evicted")
 
 #: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
@@ -69,7 +69,7 @@ def refusal(
     add_growth(store, growth, keys, written)
     if is_old:
         return store.admission.old_refusal(store.policy, store.in_force, growth, purpose)
-    return growth_refusal(store, growth, purpose)
+    return growth_refusal(store, growth, purpose, context.version)
 
 
 def add_growth(
@@ -88,19 +88,20 @@ def add_growth(
         growth.new_tags += sign * store.tags.count_new(tuple(tags))
 
 
-def growth_refusal(store: LineStore, growth: Growth, purpose: int) -> WriteResult | None:
+def growth_refusal(store: LineStore, growth: Growth, purpose: int, version: int) -> WriteResult | None:
     if rejection := room_refusal(store, growth, purpose):
         return rejection
     unsettled = store.large.progress.growth if store.large is not None and store.unsettled else None
-    return store.admission.refusal(store.policy, store.in_force, growth, purpose, store.tags.live_count, unsettled)
+    tags = store.tags.live_count
+    return store.admission.refusal(store.policy, store.in_force, growth, purpose, tags, unsettled, version)
 
 
 def takes_claims_as_locks(store: LineStore) -> bool:
-    """Some applications cache data with `SETNX` and `EXPIRE`, and rely on the default policy to evict it. So
+    """Some applications cache data with `SETNX` and `EXPIRE`, and rely on `volatile-first` to evict it. So
     this policy stops taking such strings as locks when locks fill half of its quota."""
     usage, quota = store.lines.usage, store.protected_quota
     has_room = 2 * usage.lines[LOCK] < quota("lines_max") and 2 * usage.bytes[LOCK] < quota("bytes_max")
-    return has_room or store.policy is not DEFAULT_POLICY
+    return has_room or store.policy is not VOLATILE_FIRST
 
 
 def make_room(store: LineStore, context: ApplyContext) -> None:
@@ -129,8 +130,15 @@ def evict(store: LineStore, context: ApplyContext) -> None:
         # If the large commit has replaced this line, clients must not be told that its key was evicted.
         is_replaced = isinstance(store.unsettled.get(line.key), Written)
         line_changes.drop(store, context, line, "move" if is_replaced else "evict")
-        if line.category in PERMANENT_CATEGORIES and store.policy is DEFAULT_POLICY and not is_replaced:
+        if store.policy is VOLATILE_FIRST and not is_replaced and _was_meant_to_stay(store, context, line):
             context.events.append((PERMANENT_EVICTED_TOPIC, None))
+
+
+def _was_meant_to_stay(store: LineStore, context: ApplyContext, line: Line) -> bool:
+    """An admin who has chosen `volatile-first` expects it to evict its first tier. Other users expect the default."""
+    if store.is_policy_set or context.version < COPIES_SINCE:
+        return line.category in PERMANENT_CATEGORIES
+    return line.category not in COPY_CATEGORIES
 
 
 def is_over(store: LineStore, spare_bytes: int = 0, spare_lines: int = 0) -> bool:
@@ -168,9 +176,26 @@ def mark_used(store: LineStore, context: ApplyContext, command: MarkUsed) -> Com
 
 def set_eviction(store: LineStore, context: ApplyContext, command: SetEviction) -> SetEvictionResult:
     policy = POLICIES.get(command.policy)
-    if policy is not None and not (command.is_initial and store.is_policy_set):
+    if policy is not None and policy.since <= context.version and not (command.is_initial and store.is_policy_set):
         # An application may set its policy at each start. That must not move the reserve.
         if policy is not store.policy:
             store.admission.lowest = {}
         store.policy, store.is_policy_set = policy, True
     return {"ok": True, "policy": store.policy.name}
+
+
+def adopt_default_policy(store: LineStore) -> None:
+    """Switches to `copies-lru`, unless an admin has chosen a policy. Call this when the log reaches `COPIES_SINCE`.
+
+    No existing line is marked as a copy, so all become protected. If they exceed the quota, the switch would make the
+    cache reject writes. The old policy then stays until an admin chooses.
+    """
+    protects = COPIES_LRU.protects
+    total, tags = store.lines.usage.total(protects), store.tags.live_count
+    if store.large is not None and store.unsettled:
+        growth = store.large.progress.growth
+        total, tags = growth.added_to(total, protects, protects), tags + growth.new_tags
+    lines, size = counted(total, tags)
+    fits = lines <= COPIES_LRU.quota(store.in_force["lines_max"]) and size <= COPIES_LRU.quota(store.bytes_max())
+    if fits and not store.is_policy_set:
+        store.policy, store.admission.lowest = COPIES_LRU, {}

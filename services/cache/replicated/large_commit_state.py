@@ -15,7 +15,7 @@ from copy import deepcopy
 from sys import intern
 from typing import Any
 
-from msgspec import Struct, field, to_builtins
+from msgspec import Struct, convert, field
 from msgspec.structs import astuple
 
 from .admission import Growth
@@ -34,6 +34,17 @@ class Progress(Struct, array_like=True):
     growth: Growth = field(default_factory=Growth)
     is_decided: bool = False
     seen_index: int = 0
+
+    def row(self) -> list[Any]:
+        growth = [self.growth.written.stored(), self.growth.freed.stored(), self.growth.new_tags]
+        return [growth if each is self.growth else each for each in astuple(self)]
+
+    @classmethod
+    def of_row(cls, row: list[Any]) -> "Progress":
+        progress = convert(row, cls)
+        progress.growth.written.complete()
+        progress.growth.freed.complete()
+        return progress
 
 
 class LargeCommitState(Struct):
@@ -59,7 +70,7 @@ class LargeCommitState(Struct):
         return (["large", *row] for row in copy._rows())
 
     def _rows(self) -> Iterator[tuple[Any, ...]]:
-        yield "head", *to_builtins(self.progress)
+        yield "head", *self.progress.row()
         for table, items in (("name", self.names), ("tag", self.tags), ("replies", self.replies)):
             yield from ((table, item) for item in items)
         yield from (("message", *message) for message in self.messages)

@@ -77,14 +77,14 @@ def add_expected_growth(
     eviction.add_growth(store, growth, rows, resolve(store, context, part, rows, edited, find, context.time_ms)[0])
 
 
-def expected_refusal(store: LineStore, growth: Growth, purpose: int) -> WriteResult | None:
+def expected_refusal(store: LineStore, growth: Growth, purpose: int, version: int) -> WriteResult | None:
     """Returns the result with which a decision would reject this growth now, or None."""
     if rejection := room_refusal(store, growth, purpose):
         return rejection
     # `refusal` records the usage. Only an entry may change that record, because it is replicated.
     admission = Admission(store.lines.usage)
     admission.lowest = dict(store.admission.lowest)
-    return admission.refusal(store.policy, store.in_force, growth, purpose, store.tags.live_count, None)
+    return admission.refusal(store.policy, store.in_force, growth, purpose, store.tags.live_count, None, version)
 
 
 def begin_large(store: LineStore, context: ApplyContext, command: BeginLarge) -> WriteResult:
@@ -138,7 +138,7 @@ def decide_large(store: LineStore, context: ApplyContext, command: DecideLarge) 
     if large is None or large.progress.is_decided or large.progress.parts != command.parts:
         return failed(context, DISCARDED.copy())
     progress = large.progress
-    refusal = eviction.growth_refusal(store, progress.growth, command.purpose)
+    refusal = eviction.growth_refusal(store, progress.growth, command.purpose, context.version)
     if refusal is not None:
         return failed(context, refusal)
     progress.is_decided, progress.seen_index, large.names = True, command.seen_index, {}

@@ -5,6 +5,7 @@ A snapshot has these rows:
     ["machine", time_ms, evicted, expired]
     ["clocks", outages_ms, offsets]                             see `SetClocks`
     ["eviction", policy or None, spared_from, lowest]           see `LineStore` and `Admission`
+    ["default_policy", policy]                                  see `eviction.adopt_default_policy`
     ["key_events", flags]                                       see `SetKeyEvents`
     ["sharers", node, ...]                                      see `SetSharing`
     ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet
@@ -37,7 +38,7 @@ from msgspec.structs import astuple
 
 from .collection import Collection
 from .directory import Directories, Directory
-from .eviction_policies import PINNED, basic_category
+from .eviction_policies import PINNED_CATEGORIES, basic_category
 from .line import Line
 from .sharers import Sharers
 
@@ -60,7 +61,7 @@ class LineEncoder:
     def single_rows(self, lines: Iterable[Line]) -> Iterator[list[Any]]:
         """Yields a "line" or "pinned" row for each line."""
         for line in lines:
-            is_pinned, value = line.category >= PINNED, line.value
+            is_pinned, value = line.category in PINNED_CATEGORIES, line.value
             times = (line.version, line.touched, line.expires_at, line.sweep_at)
             if isinstance(value, Collection):
                 yield from (["elements", *page] for page in value.rows())

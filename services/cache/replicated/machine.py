@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Handler, ResultT
 from mufakat_server.services.base.replicated.room import Footprint
+from mufakat_server.services.base.replicated.versions import COPIES_SINCE
 
 from . import eviction, fills, large_commits, room, snapshots, writes
 from .commands import (
@@ -84,6 +85,11 @@ class CacheMachine:
         if store.large is not None and large_commits.must_wait(store, command, context.time_ms):
             return failed(context, large_commits.RESERVED.copy())
         return self._handlers[type(command)](context, command)
+
+    def on_raised(self, before: int, version: int) -> None:
+        """Adapts the state to a higher log version."""
+        if before < COPIES_SINCE <= version:
+            eviction.adopt_default_policy(self.store)
 
     def can_batch(self, command: Command) -> bool:
         """Commands never share a log entry, because the version of a value is the index of its entry."""

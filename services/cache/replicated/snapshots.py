@@ -6,13 +6,11 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any
 
-from msgspec import convert
-
 from mufakat_server.common.structures.merge_sort import sorted_in_parts
 from mufakat_server.services.base.replicated.versions import COLUMNS_SINCE
 
 from .commands import Offsets
-from .eviction_policies import CATEGORIES, PINNED, POLICIES
+from .eviction_policies import CATEGORIES, PINNED_CATEGORIES, POLICIES, VOLATILE_FIRST
 from .large_commit_state import LargeCommitState, Progress
 from .line import Line
 from .line_rows import LineDecoder, LineEncoder
@@ -40,6 +38,8 @@ def snapshot(store: LineStore, version: int) -> Iterator[list[Any]]:
     if store.is_policy_set or store.spared_from or store.admission.lowest:
         name = store.policy.name if store.is_policy_set else None
         head.append(["eviction", name, store.spared_from, dict(store.admission.lowest)])
+    if not store.is_policy_set and store.policy is not VOLATILE_FIRST:
+        head.append(["default_policy", store.policy.name])
     if store.key_events:
         head.append(["key_events", store.key_events])
     if store.sharers.nodes:
@@ -92,7 +92,7 @@ def _in_lru_order(store: LineStore, rows: Iterable[list[Any]]) -> Iterator[list[
             yield decoder.columns(row)
         elif (line := decoder.single(row)) is not None:
             unsorted[line.category].append(line)
-            if line.category >= PINNED:
+            if line.category in PINNED_CATEGORIES:
                 # This keeps the order of the snapshot, which differs from the LRU order.
                 store.pinned[line.key] = line
     for lines in unsorted:
@@ -118,7 +118,7 @@ def _without_head(store: LineStore, records: Iterator[list[Any]], dead: list[tup
             store.replies.restore_row(record)
         elif record[0] == "large":
             if store.large is None:
-                store.set_large(LargeCommitState(convert(record[2:], Progress)))
+                store.set_large(LargeCommitState(Progress.of_row(record[2:])))
             else:
                 store.large.restore_row(*record[1:])
         elif record[0] == "eviction":
@@ -126,6 +126,8 @@ def _without_head(store: LineStore, records: Iterator[list[Any]], dead: list[tup
             store.admission.lowest = dict(lowest)
             if name is not None:
                 store.policy, store.is_policy_set = POLICIES[name], True
+        elif record[0] == "default_policy":
+            store.policy = POLICIES[record[1]]
         elif record[0] == "key_events":
             store.key_events = record[1]
         elif record[0] == "sharers":

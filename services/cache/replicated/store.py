@@ -20,7 +20,7 @@ from mufakat_server.services.base.replicated.limits import Limits
 from .admission import Admission, counted
 from .commands import Offsets
 from .directory import Directories, State
-from .eviction_policies import DEFAULT_POLICY
+from .eviction_policies import VOLATILE_FIRST
 from .large_commit_state import LargeCommitState
 from .limits import LIMITS, TAG_OVERHEAD_BYTES
 from .line import Line, Statistics, Transition
@@ -77,7 +77,8 @@ class LineStore:
         self.in_force = self.limits.in_force
         self.lines = self.lines_class()
         self.pinned, self.field_deadlines = self.lines.pinned, self.lines.field_deadlines
-        self.policy, self.is_policy_set = DEFAULT_POLICY, False
+        #: `is_policy_set`: an admin has chosen the policy. Otherwise `eviction.adopt_default_policy` may change it.
+        self.policy, self.is_policy_set = VOLATILE_FIRST, False
         self.admission = Admission(self.lines.usage)
         #: The first log index of the write for which eviction is making room, or 0. Its lines are evicted last.
         self.spared_from = 0

@@ -9,7 +9,7 @@ from . import eviction, line_changes
 from .commands import Delete, Incr, Put, PutMany
 from .conditional_writes import mismatch, version_of
 from .directory import I, M
-from .eviction_policies import EXPIRING, PERMANENT, PERMANENT_CATEGORIES, PLAIN
+from .eviction_policies import COPY, EXPIRING, EXPIRING_COPY, PERMANENT, PERMANENT_CATEGORIES, PLAIN
 from .expiry_and_invalidation import invalidate_key_tags
 from .line import Line, Written
 from .results import DeleteResult, IncrResult, WriteResult, rejected
@@ -19,6 +19,8 @@ from .store import LineStore
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
 
+#: The category of a written value, by whether it is a copy and whether it expires.
+_CATEGORIES = ((PLAIN, EXPIRING), (COPY, EXPIRING_COPY))
 _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
 
 
@@ -30,7 +32,7 @@ def put(store: LineStore, context: ApplyContext, command: Put) -> WriteResult:
     if command.if_version is not None and command.if_version != version_of(line):
         return mismatch(command.key, line)
     expires_at = None if command.ttl_ms is None else store.time_ms + command.ttl_ms
-    category = PLAIN if expires_at is None else EXPIRING
+    category = _CATEGORIES[command.is_copy][expires_at is not None]
     written = Written(command.key, command.value, tags, expires_at, None, category, False)
     if refusal := eviction.refusal(store, context, (command.key,), (written,)):
         return refusal
@@ -45,13 +47,15 @@ def put(store: LineStore, context: ApplyContext, command: Put) -> WriteResult:
 
 def put_many(store: LineStore, context: ApplyContext, command: PutMany) -> WriteResult:
     items = sorted(command.items, key=itemgetter(0))
+    copies = {command.items[position][0] for position in command.copies} if command.copies else ()
     written = []
     for item in items:
         line = line_changes.live(store, context, item[0])
         if item[3] is not None and item[3] != version_of(line):
             return mismatch(item[0], line)
         tags = tuple(item[4]) if len(item) > 4 else ()
-        expires_at, category = (None, PLAIN) if item[2] is None else (store.time_ms + item[2], EXPIRING)
+        expires_at = None if item[2] is None else store.time_ms + item[2]
+        category = _CATEGORIES[item[0] in copies][expires_at is not None]
         written.append(Written(item[0], item[1], tags, expires_at, None, category, False))
     if refusal := eviction.refusal(store, context, map(itemgetter(0), items), written):
         return refusal

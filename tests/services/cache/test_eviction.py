@@ -198,7 +198,7 @@ def random_command(rng, large):
         return DecideLarge(1, purpose) if large.progress.parts else StagePart(**fields)
     commands = [
         ConditionalWrite((), node="node1", purpose=purpose, **fields),
-        Put(keys[0], b"2", "node2", rng.choice([None, HOUR_MS])),
+        Put(keys[0], b"2", "node2", rng.choice([None, HOUR_MS]), is_copy=rng.random() < 0.6),
         FillMany(keys, "node3"),
         Incr(keys[0], 1, "node1"),
         BeginLarge("node1"),

@@ -61,10 +61,10 @@ def test_a_repeated_search_reads_no_more_lines_in_a_larger_order(monkeypatch):
 def test_a_hot_key_outlasts_large_values_that_nobody_reads(size, pause_s):
     with mufakat_world(1, groups=("cache",)) as world:
         call(world, "/admin/limits", group="cache", limits={"bytes_max": 4 << 20})
-        call(world, "/cache/mput", items=[{"key": f"small{number}", "val": 1} for number in range(200)])
-        call(world, "/cache/put", key="hot", val=1)
+        call(world, "/cache/mput", items=[{"key": f"small{number}", "val": 1, "ttl": 600} for number in range(200)])
+        call(world, "/cache/put", key="hot", val=1, ttl=600)
         for number in range(10_000_000 // size):
-            call(world, "/cache/put", key=f"large{number}", val="x" * size)
+            call(world, "/cache/put", key=f"large{number}", val="x" * size, ttl=600)
             world.sleep(pause_s)
 
             assert call(world, "/cache/get", key="hot")["hit"], number

@@ -222,6 +222,7 @@ async def test_line_shows_the_state_at_every_node(cluster):
         "tags": ["t", "s"],
         "pending": [],
         "expires_in_s": 5.0,
+        "evictable": False,
     }
     assert await cluster.get("/cache/line?key=other") == {"ok": False, "reason": "not_found"}
 

@@ -4,6 +4,7 @@ from functools import partial
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache import operations, writing
@@ -47,7 +48,7 @@ def run_without_copies(seed):
     put, made = operations.Put, []
 
     def alternating(*fields):
-        made.append(put(*fields[:-1], sum(fields[1]) % 2 == 0))
+        made.append(replace(put(*fields), keep_copy=sum(fields[1]) % 2 == 0))
         return made[-1]
 
     with patch.object(operations, "Put", alternating):

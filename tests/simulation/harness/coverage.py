@@ -40,7 +40,7 @@ SHARING: tuple[str, ...] = (
 )
 #: These show that the features of mixed seeds have met.
 MEETINGS: tuple[str, ...] = (
-    *(f"mixed: OOM under {policy}" for policy in ("noeviction", "volatile-first", "volatile-lru")),
+    *(f"mixed: OOM under {policy}" for policy in ("copies-lru", "noeviction", "volatile-first", "volatile-lru")),
     *(f"mixed: eviction by {policy}" for policy in POLICIES if policy != "noeviction"),
     *(f"mixed: collection evicted by {policy}" for policy in ("allkeys-lru", "volatile-lru")),
     *(f"mixed: eviction at the {version} version" for version in ("newest", "previous")),

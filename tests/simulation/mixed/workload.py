@@ -13,12 +13,11 @@ from unittest.mock import patch
 from mufakat_server.raft.group.versions import Versions
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.replicated import store
-from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from tests.simulation.clients.client import NotDone, Unknown
 from tests.simulation.mixed.client import MixedClient
 from tests.simulation.mixed.jobs import JobRecord, Worker, check_jobs
 from tests.simulation.mixed.locks import LockUser, answers_timed
-from tests.simulation.mixed.mix import CLIENTS, LIMITS, NEWEST, PREVIOUS, RAISED, Mix
+from tests.simulation.mixed.mix import CHOSEN_POLICIES, CLIENTS, LIMITS, NEWEST, PREVIOUS, RAISED, Mix
 from tests.simulation.mixed.replicas import Replicas
 from tests.simulation.mixed.value_checker import ValueRecord, check_values
 from tests.simulation.mixed.values import ValueUser
@@ -37,7 +36,8 @@ class Administrator(MixedClient):
         """Sets the first policy and limit. Returns False if it must be repeated."""
         try:
             await self._set_limit(*self.workload.mix.limit)
-            await self._set_policy(self.workload.mix.policy)
+            if (policy := self.workload.mix.policy) is not None:
+                await self._set_policy(policy)
         except (NotDone, Unknown):
             return False
         return True
@@ -49,7 +49,7 @@ class Administrator(MixedClient):
         if self.random.random() < 0.4:
             await self._set_limit(*self.random.choice(LIMITS))
         else:
-            await self._set_policy(self.random.choice(tuple(POLICIES)))
+            await self._set_policy(self.random.choice(CHOSEN_POLICIES))
             self.world.count("mixed: policy changed")
 
     async def _set_limit(self, name: str, value: int) -> None:

@@ -77,6 +77,7 @@ def test_reads_of_all_keys_report_no_more_than_the_credit(group, monkeypatch):
 
 @pytest.mark.parametrize(("evicted_first", "is_reported"), [(20, False), (2, True)])
 def test_permanent_key_is_reported_only_if_few_other_keys_are_left(group, evicted_first, is_reported):
+    group.post("n1", "/cache/set_eviction", policy="volatile-first")
     group.redis("n1", ("MSET", *[word for key in keys(0, 180) for word in (key, 1)]))
     group.put_all(keys(180, evicted_first))
     group.world.sleep(0.3)

@@ -186,7 +186,7 @@ def test_a_large_commit_runs_again_if_there_was_no_room_for_one_of_its_parts(wor
     assert world.run(run()) == [len(elements), elements]
 
 
-@pytest.mark.parametrize(("copies", "fits"), [(9, True), (11, False), (2600, False)])
+@pytest.mark.parametrize(("copies", "fits"), [(16, True), (19, False), (2600, False)])
 def test_no_part_of_a_large_commit_is_logged_if_it_cannot_fit(world, copies, fits):
     """A snapshot would contain every staged copy of the list in full."""
     leader, origin, third = roles(world)

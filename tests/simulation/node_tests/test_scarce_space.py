@@ -119,11 +119,12 @@ def test_one_full_node_stops_sends_until_the_backlog_shrinks_although_its_memory
 
 def test_full_cache_evicts_and_a_backlog_does_not_displace_it():
     with cluster("cache", "queue") as world:
-        call(world, "/cache/mput", items=[{"key": f"old{number}", "val": "x" * 5_000} for number in range(100)])
+        copy = {"val": "x" * 5_000, "ttl": 3600}
+        call(world, "/cache/mput", items=[{"key": f"old{number}", **copy} for number in range(100)])
         fill_memory(world, world.nodes.values())
 
         for number in range(40):
-            call(world, "/cache/put", key=f"new{number}", val="x" * 5_000)
+            call(world, "/cache/put", key=f"new{number}", **copy)
             send(world, 30)
             world.sleep(0.5)
 

@@ -14,7 +14,7 @@ from mufakat_server.common.structures.large_dict import PART_MASK, TextDict
 from ...layouts import TIMED_HASH
 from ..admission import Usage
 from ..collection import Collection
-from ..eviction_policies import CATEGORIES, PINNED, Policy
+from ..eviction_policies import CATEGORIES, PINNED_CATEGORIES, Policy
 from ..line import Line
 from .chunked_dict import ChunkedDict
 from .expiry_counts import ExpiringLines
@@ -59,7 +59,7 @@ class RecentLines:
             if growth := len(line.value) - len(before.value):
                 self.usage.bytes[category] += growth
                 self.bytes += growth
-            if category >= PINNED and line.version != before.version:
+            if category in PINNED_CATEGORIES and line.version != before.version:
                 del self.pinned[key]
             if before.expires_at is not None:
                 self.expiring.add(before, before.expires_at, -1)
@@ -73,7 +73,7 @@ class RecentLines:
             self.length += 1
         if line.expires_at is not None:
             self.expiring.add(line, line.expires_at, 1)
-        (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key] = line
+        (self.pinned if category in PINNED_CATEGORIES else self.parts[hash(key) & PART_MASK])[key] = line
         if type(line.value) is Collection and line.value.kind == TIMED_HASH:
             self.field_deadlines.add(key, line.value)
 
@@ -84,7 +84,7 @@ class RecentLines:
         for lines in batches:
             restored += lines
             category = lines[0].category
-            if category >= PINNED:
+            if category in PINNED_CATEGORIES:
                 for line in lines:
                     self.put(line, None)
                 continue
@@ -103,7 +103,7 @@ class RecentLines:
 
     def remove(self, line: Line) -> None:
         key, category = line.key, line.category
-        del (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key]
+        del (self.pinned if category in PINNED_CATEGORIES else self.parts[hash(key) & PART_MASK])[key]
         self._orders[category].discard(line.touched, key)
         self.bytes += self.usage.add(line, -1)
         self.length -= 1
@@ -118,7 +118,7 @@ class RecentLines:
 
     def unpinned_orders(self) -> list[list[Line]]:
         """Returns the lines of each category that is not pinned, in LRU order."""
-        return [order.values() for order in self._orders[:PINNED]]
+        return [self._orders[category].values() for category in CATEGORIES if category not in PINNED_CATEGORIES]
 
     def count_evictable(self, policy: Policy) -> int:
         return self.length - sum(compress(self.usage.lines, policy.protects))

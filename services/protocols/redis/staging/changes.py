@@ -5,7 +5,7 @@ collects the changes. These become one `ConditionalWrite`, which succeeds only i
 All methods are synchronous, so the same code runs a command alone, in a pipeline, in `MULTI` and in a script.
 
 A *collection* is a value with elements, such as a list or hash. A *splice* replaces a range of its elements. A
-*draft* is a collection with its staged splices. By default, no *pinned* key is evicted. *Messages* are for
+*draft* is a collection with its staged splices. `volatile-first` evicts no *pinned* key. *Messages* are for
 Pub/Sub. A *long run* is a second attempt at a slow command, during which it may pause to let other tasks run.
 """
 

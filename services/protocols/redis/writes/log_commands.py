@@ -95,7 +95,7 @@ def refusal_of(staged: StagedChanges, store: LineStore) -> WriteResult | None:
             changes=(*changes,), wall_ms=staged.wall_ms, copied_expiries=(*copied_expiries,), claimed=(*claimed,)
         )
         add_expected_growth(store, growth, part, {name: draft.value for name, draft in drafts}, context)
-    return expected_refusal(store, growth, staged.purpose) if any(growth.written.lines) else None
+    return expected_refusal(store, growth, staged.purpose, context.version) if any(growth.written.lines) else None
 
 
 def parts_of(batch: Batch, boot: str) -> Iterator[StagePart]:

@@ -71,9 +71,9 @@ async def test_a_pipeline_of_writes_and_reads_is_one_entry(redis, other):
 
 
 async def test_only_the_command_that_exceeds_a_limit_is_rejected(redis):
-    """Locks may fill half of the cache. Reaching that quota must not fail other writes in the same batch."""
+    """Two of three lines may be protected. Reaching that quota must not fail other writes in the same batch."""
     clients = [await redis.connect() for _ in range(4)]
-    redis.cluster.log.apply(SetLimits((("lines_max", 2),)))
+    redis.cluster.log.apply(SetLimits((("lines_max", 3),)))
 
     told = await asyncio.gather(
         clients[0]("SET", "lock", "me", "NX", "EX", 10),

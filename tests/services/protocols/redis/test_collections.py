@@ -132,7 +132,8 @@ async def test_a_scan_misses_nothing_while_elements_change_and_nodes_alternate(r
 # Memory
 
 
-async def test_a_full_cache_refuses_elements_and_evicts_only_plain_strings(redis, client):
+async def test_volatile_first_refuses_elements_and_evicts_only_plain_strings(redis, client):
+    await client("CONFIG", "SET", "maxmemory-policy", "volatile-first")
     redis.cluster.log.apply(SetLimits((("bytes_max", 1 << 20),)))
     await client("EVAL", "redis.call('rpush', 'jobs', redis.call('incr', 'id'))", 0)
     await client("SET", "cached", 1)

@@ -35,8 +35,8 @@ async def test_parameters_of_encodings_are_accepted_but_not_reported(client):
     ],
 )
 async def test_one_wrong_parameter_keeps_the_others_from_being_set(client, words, error):
-    assert error in await client("CONFIG", "SET", "maxmemory-policy", "noeviction", *words.split())
-    assert await client("CONFIG", "GET", "maxmemory-policy") == [b"maxmemory-policy", b"volatile-first"]
+    assert error in await client("CONFIG", "SET", "maxmemory-policy", "volatile-lru", *words.split())
+    assert await client("CONFIG", "GET", "maxmemory-policy") == [b"maxmemory-policy", b"noeviction"]
 
 
 async def test_the_slow_log_is_configured_for_one_node(client, other):

@@ -38,18 +38,69 @@ async def fill_with(client, words):
 async def test_all_nodes_report_the_policy_in_force(redis, client, other, policy):
     await configure(redis, client, policy.upper(), bytes_max=5_000_000)
 
-    assert f"maxmemory:5000000\r\nmaxmemory_policy:{policy}\r\n".encode() in await other("INFO", "memory")
-    assert await other("CONFIG", "GET", "maxmemory-policy") == [b"maxmemory-policy", policy.encode()]
+    shown = policy.replace("copies-lru", "noeviction")
+    assert f"maxmemory:5000000\r\nmaxmemory_policy:{shown}\r\n".encode() in await other("INFO", "memory")
+    assert await other("CONFIG", "GET", "maxmemory-policy") == [b"maxmemory-policy", shown.encode()]
 
 
 async def test_unknown_policy_leaves_the_default_whose_name_symfony_accepts(client):
     assert "must be one of" in await client("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
-    assert b"maxmemory_policy:volatile-" in await client("INFO")
+    assert b"maxmemory_policy:noeviction\r\nmufakat_evicts:cached copies" in await client("INFO")
+
+
+@pytest.mark.parametrize(
+    ("command", "kept"),
+    [
+        ("GET k", ""),
+        ("SETNX k 2", ""),
+        ("SET k 1 EX 60", "k"),
+        ("SET k 2 KEEPTTL", "k"),
+        ("INCR k", "k"),
+        ("APPEND k 2", "k"),
+        ("EXPIRE k 60", "k"),
+        ("GETEX k EX 60", "k"),
+        ("PERSIST k", "k"),
+        ("RENAME k k2", "k2"),
+        ("COPY k k2", "k2"),
+        ("SWAPDB 0 1; SWAPDB 0 1", "k"),
+    ],
+)
+async def test_default_policy_keeps_a_copy_once_a_redis_client_has_written_it(redis, client, command, kept):
+    redis.cluster.log.apply(SetLimits((("lines_max", 8),)))
+    await redis.cluster.post("/cache/put", {"key": "k", "val": 1, "ttl": 60, "tags": ["tag"]})
+    for words in command.split("; "):
+        await client(*words.split())
+
+    for number in range(8):
+        await redis.cluster.post("/cache/put", {"key": f"page:{number}", "val": 1, "ttl": 60})
+
+    assert await client("KEYS", "k*") == kept.encode().split()
+
+
+async def test_default_policy_evicts_copies_for_redis_clients_and_then_rejects_their_writes(redis, client):
+    redis.cluster.log.apply(SetLimits((("lines_max", 16),)))
+    items = [{"key": f"copy:{number}", "val": 1, "ttl": 60} for number in range(16)]
+    await redis.cluster.post("/cache/mput", {"items": items})
+
+    replies = [await client("SETEX", f"session:{number}", 60, 1) for number in range(16)]
+
+    assert replies[:14] == ["OK"] * 14 and len(await client("KEYS", "session:*")) == 14
+    assert replies[14].startswith("OOM") and "POST /admin/limits" in replies[14]
+
+
+async def test_cached_pages_leave_room_for_the_records_of_workers(redis, client):
+    redis.cluster.log.apply(SetLimits((("bytes_max", 200_000),)))
+
+    await fill_with(client, "SETEX page:# 3600 $")
+
+    records = ("SADD bindings worker", "SET mutex token NX EX 60", "ZADD unacked 1 tag", "HSET tasks tag task")
+    assert [await client(*words.split()) for words in records] == [1, "OK", 1, 1]
 
 
 @pytest.mark.parametrize(
     ("policy", "kept"),
     [
+        ("copies-lru", "string string-ttl hash hash-ttl"),
         ("volatile-first", "string hash hash-ttl"),
         ("noeviction", "string string-ttl hash hash-ttl"),
         ("volatile-lru", "string hash"),
@@ -88,7 +139,7 @@ async def test_no_policy_evicts_a_lock(redis, client, policy):
 
 
 @pytest.mark.parametrize("limits", [{"lines_max": 16}, {"bytes_max": 16_000}])
-async def test_default_policy_evicts_data_that_is_cached_with_setnx_and_expire(redis, client, limits):
+async def test_volatile_first_evicts_data_that_is_cached_with_setnx_and_expire(redis, client, limits):
     await configure(redis, client, "volatile-first", **limits)
 
     for key in range(40):
@@ -118,6 +169,7 @@ async def test_counter_is_pinned_with_a_renamed_collection_but_not_with_a_swappe
 @pytest.mark.parametrize(
     ("policy", "filler"),
     [
+        ("copies-lru", "RPUSH jobs $"),
         ("volatile-first", "RPUSH jobs $"),
         ("volatile-first", "ZADD delayed 1 #$"),
         ("volatile-lru", "XADD stream * field $"),

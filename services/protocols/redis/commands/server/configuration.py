@@ -121,7 +121,7 @@ _PARAMETERS = {
     ),
     "maxclients": Parameter(lambda session: local_redis(session.call.context).statistics.clients_max),
     "maxmemory": Parameter(lambda session: _store(session).limits.in_force["bytes_max"]),
-    "maxmemory-policy": Parameter(lambda session: _store(session).policy.name, _policy, _set_policy),
+    "maxmemory-policy": Parameter(lambda session: _store(session).policy.redis_name, _policy, _set_policy),
     "slowlog-log-slower-than": Parameter(
         lambda session: _slow_log(session).threshold_us,
         partial(_integer, lowest=-1),

@@ -86,7 +86,7 @@ def _memory(session: Session) -> Fields:
     sizes["maxmemory"] = store.limits.in_force["bytes_max"]
     return {
         **sizes,
-        "maxmemory_policy": store.policy.name,
+        "maxmemory_policy": store.policy.redis_name,
         "mufakat_evicts": store.policy.evicts,
         **{f"{name}_human": _human(size) for name, size in sizes.items()},
     }
