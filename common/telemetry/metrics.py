@@ -162,6 +162,7 @@ class Metrics:
     )
     mufakat_schedule_skipped_total = CounterFamily("Scheduled runs skipped because one was unfinished", "queue")
     mufakat_queue_fullness_ratio = GaugeFamily("Used share of a limit, and its largest queue", "limit", "queue")
+    mufakat_queue_dead_fullness_ratio = GaugeFamily("Used share of the space for dead letters", "limit", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
     mufakat_queue_delivered_total = CounterFamily("Messages that this node delivered to consumers", "queue")
     mufakat_queue_taken_total = CounterFamily("Messages that all nodes together delivered to consumers", "queue")

@@ -311,6 +311,16 @@ groups:
           runbook: docs/operate/alerts.md#mufakatqueuefull
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueFull"
 
+      # There is no `for`, because a failing consumer can fill the rest within minutes.
+      - alert: MufakatDeadLettersFull
+        expr: max by (cluster, limit, queue) (mufakat_queue_dead_fullness_ratio) > 0.5
+        labels: {severity: warning}
+        annotations:
+          summary: Dead letters are filling the queue {{ $labels.queue }}
+          description: "They use {{ $value | humanizePercentage }} of their space. Above 100%, the queue refuses sends."
+          runbook: docs/operate/alerts.md#mufakatdeadlettersfull
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatDeadLettersFull"
+
       - alert: MufakatKeysForgotten
         expr: max by (cluster, group) (increase(mufakat_idempotency_forgotten_early_total[15m])) > 0
         labels: {severity: warning}

@@ -145,6 +145,17 @@ tests:
           - {labels: '{alertname="MufakatLimitNear", group="queue", limit="queues_max"}', value: 1}
           - {labels: '{alertname="MufakatLimitNear", group="cache", limit="pinned_bytes_max"}', value: 1}
 
+  - name: the dead letters of one queue will soon stop its sends
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mufakat", instance="a"}', values: 1x5}
+      - {series: 'mufakat_queue_dead_fullness_ratio{instance="a", limit="max_bytes", queue="failing"}', values: 0.6x5}
+      - {series: 'mufakat_queue_dead_fullness_ratio{instance="a", limit="max_bytes", queue="fine"}', values: 0.4x5}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MufakatDeadLettersFull", queue="failing"}', value: 1}]
+
   - name: one queue is unread, and another one only seems so to a node that has stopped applying entries
     interval: 1m
     input_series:

@@ -69,6 +69,7 @@ STORE = Conversion(
         "idle",
         "in_flight_max",
         "limiter",
+        "limits",
         "offers",
         "queue_calendar",
         "queues",
@@ -77,6 +78,7 @@ STORE = Conversion(
     ),
     unused=(
         "by_source",
+        "bytes_by_source",
         "changed_groups",
         "consumers",
         "dates",
@@ -101,6 +103,7 @@ QUEUE = Conversion(
         "dead",
         "dead_by_age",
         "dead_bytes",
+        "dead_large_bytes",
         "delayed",
         "in_flight",
         "lanes",
@@ -127,7 +130,7 @@ class Version0Queue(Queue):
             return "max_messages"
         return "max_bytes" if self.shown_bytes + size > self.settings.max_bytes else None
 
-    def expires_ms(self, message: Message) -> int:
+    def expires_ms(self, message: Message, version: int) -> int:
         return 0 if message.state == DEAD else message.expires_ms
 
 

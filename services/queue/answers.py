@@ -185,8 +185,9 @@ class Settings(Struct):
     max_bytes: int
     message_ttl: float | None
     paused: bool
-    max_dead: int
-    max_dead_bytes: int
+    #: These three are null if there is no limit.
+    max_dead: int | None
+    max_dead_bytes: int | None
     dead_ttl: float | None
     #: Null if the default backoff applies.
     retry_delay: float | None
@@ -230,6 +231,8 @@ class QueueState(Struct, kw_only=True):
     groups_waiting_for_rate: int
     bytes: int
     dead_bytes: int
+    #: The used share of the space for its dead letters. Above 1, the queue refuses sends.
+    dead_fullness: float
     enqueued_total: int
     delivered_total: int
     redelivered_total: int
@@ -247,7 +250,8 @@ class QueueState(Struct, kw_only=True):
 
 class Stats(QueueState, kw_only=True):
     """An unknown queue is reported as empty. `oldest_age_s` is the waiting time of the oldest ready message,
-    without delays, or null if no message is ready. `limited_by` names the limit that holds that message back."""
+    without delays, or null if no message is ready. `limited_by` names the limit that holds that message back.
+    `dead_fullness` is the used share of the space for dead letters. Above 1, the queue refuses sends."""
 
     ok: bool = True
     exists: bool

@@ -31,7 +31,10 @@ Default = Literal["default"]
 NumberT = TypeVar("NumberT", bound=float)
 
 #: The settings that accept `Default`, with their names in `QueueSettings`.
-_OPTIONAL = {"max_bytes": "max_bytes", "retry_delay": "retry_ms", "retry_delay_max": "retry_ms_max"}
+_OPTIONAL = {
+    "max_bytes": "max_bytes", "max_dead": "max_dead", "max_dead_bytes": "max_dead_bytes", "dead_ttl": "dead_ttl_ms",
+    "retry_delay": "retry_ms", "retry_delay_max": "retry_ms_max",
+}  # fmt: skip
 #: The settings that a request with `group` may have.
 _OF_A_GROUP = ("concurrency", "per_second", "burst", "paused")
 
@@ -48,9 +51,9 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
     max_bytes: Annotated[int, Meta(ge=1, le=BYTES_PER_QUEUE_MAX)] | Default | None = None
     message_ttl: Delay | None = None
     paused: bool | None = None
-    max_dead: Annotated[int, Meta(ge=0, le=MESSAGES_PER_QUEUE_MAX)] | None = None
-    max_dead_bytes: Annotated[int, Meta(ge=0, le=BYTES_PER_QUEUE_MAX)] | None = None
-    dead_ttl: Delay | None = None
+    max_dead: Annotated[int, Meta(ge=0, le=MESSAGES_PER_QUEUE_MAX)] | Default | None = None
+    max_dead_bytes: Annotated[int, Meta(ge=0, le=BYTES_PER_QUEUE_MAX)] | Default | None = None
+    dead_ttl: Delay | Default | None = None
     retry_delay: Annotated[
         Delay | Default | None, Meta(description="delay before the first redelivery; 0: no backoff")
     ] = None
@@ -106,9 +109,9 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
         max_bytes=_number(body.max_bytes),
         message_ttl_ms=_milliseconds(body.message_ttl),
         paused=body.paused,
-        max_dead=body.max_dead,
-        max_dead_bytes=body.max_dead_bytes,
-        dead_ttl_ms=None if body.dead_ttl is None else milliseconds(body.dead_ttl),
+        max_dead=_number(body.max_dead),
+        max_dead_bytes=_number(body.max_dead_bytes),
+        dead_ttl_ms=_milliseconds(body.dead_ttl),
         retry_ms=_milliseconds(body.retry_delay),
         retry_factor=body.retry_factor,
         retry_ms_max=_milliseconds(body.retry_delay_max),

@@ -437,14 +437,25 @@ async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
     after = bodies.cursor_after(body)
     machine = await call.linearizable()
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
+    version = call.node().machine.version
     if body.msg_id is not None:
-        found = queries.find(machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms)
+        found = queries.find(
+            machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms, version=version
+        )
         if found is None:
             return Peeked(queue=body.queue, state=None, messages=[], next=None)
         await _load_peeked(call, found)
         return Peeked(queue=found["queue"], state=found["state"], messages=peeked_of(found["messages"]), next=None)
     page = queries.peek(
-        machine.store, body.queue, body.state, body.limit, now_ms, after, body.contains, wall_ms=wall_ms
+        machine.store,
+        body.queue,
+        body.state,
+        body.limit,
+        now_ms,
+        after,
+        body.contains,
+        wall_ms=wall_ms,
+        version=version,
     )
     await _load_peeked(call, page)
     page = queries.matching(page, body.limit, body.contains)

@@ -14,7 +14,7 @@ from .local.disk_guard import DiskGuard
 from .local.history import QueueHistory
 from .local.largest_queues import LargestQueues
 from .local.loading import FORGET_MS, PayloadLoader
-from .local.metrics import Deliveries, QueueMetrics, fullness
+from .local.metrics import Deliveries, QueueMetrics, dead_fullness, fullness
 from .local.parts import LocalQueues
 from .local.requeuing import AbandonedDeliveries, UndeliveredMessages
 from .local.waiting import WaitLists
@@ -45,6 +45,7 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     guard = DiskGuard(context, node)
     context.space.on_disk_space = guard.on_space
     context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
+    context.metrics.mufakat_queue_dead_fullness_ratio.watch(lambda: dead_fullness(node.machine))
     metrics = QueueMetrics(context.metrics, node, wait_lists, deliveries)
     context.metrics.scans.append(metrics.scan)
     context.metrics.watch(metrics.read)

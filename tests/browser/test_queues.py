@@ -159,6 +159,18 @@ def test_schedule_is_shown_and_can_be_ended(page, site, width):
 # Dead letters
 
 
+def test_unset_limit_is_shown_and_an_empty_field_unsets_it(page, site):
+    port = site.port("queue1")
+    ask(port, "/queue/config", {"queue": "limited-dead", "max_dead": 7})
+    page.goto("/#/queues?queue=limited-dead&state=settings")
+    expect(page.get_by_role("spinbutton", name=re.compile("^Bytes of dead letters now no limit"))).to_have_value("")
+
+    page.get_by_role("spinbutton", name=re.compile("^Dead letters now 7")).fill("")
+    press(page, "Change settings", "Change")
+
+    expect(page.get_by_role("spinbutton", name=re.compile("^Dead letters now no limit"))).to_have_value("")
+
+
 @SCREENS
 def test_dead_letters_are_found_from_the_start_page_and_redriven(page, site, width):
     """Each step takes one click."""

@@ -7,7 +7,9 @@ The module `worst_queues` names the worst of the rest.
 """
 
 from collections.abc import Collection, Iterable, Iterator
+from heapq import nlargest
 from itertools import islice
+from operator import itemgetter
 
 from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily, Row
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
@@ -16,14 +18,14 @@ from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
 from ..replica import QueueReplica, store_of
-from ..replicated import queries
+from ..replicated import dead_letters, queries
 from ..replicated.capacity import largest_queue, total_usage
 from ..replicated.limits import ROOM_IDLE_MS
 from ..replicated.machine import QueueMachine
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .waiting import WaitLists
-from .worst_queues import WorstQueues, limit_of
+from .worst_queues import WORST_QUEUES_MAX, WorstQueues, limit_of
 
 #: Number of queues that get their own label if a scrape names no queue.
 QUEUE_LABELS_MAX = 100
@@ -31,6 +33,8 @@ QUEUE_LABELS_MAX = 100
 OTHER_QUEUES = "other"
 #: At most this many queues get their own delivery counter: at their first delivery, or when a scrape names them.
 QUEUES_COUNTED_MAX = 1_000
+#: A queue gets a series for the fullness of its dead letters from this share on.
+DEAD_FULLNESS_MIN = 0.1
 
 
 class Deliveries:
@@ -176,6 +180,19 @@ def fullness(machine: ReplicatedMachine[QueueMachine]) -> Iterator[Row]:
     if limits.room is not None:
         ratio = machine.inner.footprint().data_bytes / limits.room.memory_bytes
         yield (MEMORY_ROOM, largest_queue(store, MEMORY_ROOM) or ""), ratio
+
+
+def dead_fullness(machine: ReplicatedMachine[QueueMachine]) -> list[Row]:
+    """Returns the queues whose dead letters are closest to stopping their sends, each with its nearest limit."""
+    store = machine.inner.store
+    rows: list[Row] = [
+        ((usage.limit, queue.name), usage.ratio)
+        for queue in store.queues.values()
+        if (queue.dead_bytes or queue.settings.dead_letter_queue)
+        and (usage := dead_letters.fullest(store, queue, machine.version))
+        and usage.ratio >= DEAD_FULLNESS_MIN
+    ]
+    return nlargest(WORST_QUEUES_MAX, rows, itemgetter(1))
 
 
 def _running_seconds(store: QueueStore, named: Collection[str], now_ms: int) -> dict[str, float]:

@@ -9,8 +9,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from heapq import heappop, heappush
 from math import inf
 
-from msgspec.structs import replace
-
 from mufakat_server.common.shielding import shield
 from mufakat_server.services.base.api.audit import AuditEntry, result_of
 from mufakat_server.services.base.api.call import Call
@@ -34,13 +32,14 @@ _SETTINGS = ("message_ttl_ms", "dead_ttl_ms", "max_dead", "max_dead_bytes")
 class Reduction:
     """A queue at one moment, together with settings that retain fewer messages."""
 
-    def __init__(self, store: QueueStore, queue: Queue, settings: QueueSettings, now_ms: int) -> None:
+    def __init__(self, store: QueueStore, queue: Queue, settings: QueueSettings, now_ms: int, version: int) -> None:
         self._before, self._after = Queue(queue.name, queue.settings), Queue(queue.name, settings)
         self._messages = store.messages.copy()
         self._count = len(queue)
         #: Lower serials are leftovers of a deleted queue with the same name.
         self._serial_min = store.sweeps.scopes.get(queue.name, NO_SCOPE).deleted
         self._now_ms = now_ms
+        self._version = version
 
     async def removals(self) -> Removals:
         found = Removals()
@@ -48,7 +47,8 @@ class Reduction:
         kept: list[tuple[int, int, int, bool]] = []
         kept_bytes = 0
         async for message_id, message in self._each():
-            before_ms, after_ms = self._before.expires_ms(message) or inf, self._after.expires_ms(message) or inf
+            before_ms = self._before.expires_ms(message, self._version) or inf
+            after_ms = self._after.expires_ms(message, self._version) or inf
             if before_ms <= self._now_ms:
                 continue
             if after_ms > self._now_ms or message.state == IN_FLIGHT:
@@ -60,7 +60,8 @@ class Reduction:
                 found.dead += 1
             else:
                 found.messages += 1
-        while len(kept) > self._after.settings.max_dead or kept_bytes > self._after.settings.max_dead_bytes:
+        limits = self._after.settings.dead_limits(self._version)
+        while limits.is_exceeded(len(kept), kept_bytes):
             _, _, size, is_expiring = heappop(kept)
             kept_bytes -= size
             found.dead += 1
@@ -125,18 +126,20 @@ async def _audit(entry: AuditEntry, reduction: Reduction) -> Removals:
 
 async def _reduction_of(call: Call[QueueMachine], command: Configure) -> Reduction | None:
     """Returns None unless the command lowers a TTL or a dead-letter limit of an existing queue."""
-    changes = {name: value for name in _SETTINGS if (value := getattr(command, name)) is not None}
-    if not changes:
+    if all(getattr(command, name) is None for name in _SETTINGS):
         return None
     store = (await call.linearizable()).store
     queue = store.queues.get(command.queue)
     if queue is None:
         return None
-    settings = replace(queue.settings, **changes)
-    if all(new >= old for new, old in zip(_retained(settings), _retained(queue.settings), strict=True)):
+    version = call.node().machine.version
+    settings = queue.settings.changed_by(command, version)
+    pairs = zip(_retained(settings, version), _retained(queue.settings, version), strict=True)
+    if all(new >= old for new, old in pairs):
         return None
-    return Reduction(store, queue, settings, call.node().cluster_time_ms())
+    return Reduction(store, queue, settings, call.node().cluster_time_ms(), version)
 
 
-def _retained(settings: QueueSettings) -> tuple[float, ...]:
-    return settings.message_ttl_ms or inf, settings.dead_ttl_ms or inf, settings.max_dead, settings.max_dead_bytes
+def _retained(settings: QueueSettings, version: int) -> list[float]:
+    limits = settings.message_ttl_ms or None, *settings.dead_limits(version)
+    return [inf if each is None else each for each in limits]

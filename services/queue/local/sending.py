@@ -12,6 +12,7 @@ from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
 from ..replica import store_of
+from ..replicated import dead_letters
 from ..replicated.arrivals import first_with
 from ..replicated.capacity import exceeded_total
 from ..replicated.commands import AckThen, ReportDisk, Send, messages_of
@@ -82,11 +83,13 @@ def shortage(
         )
     if (room := node.machine.limits.room) is None:
         return None
-    limit, found = room.memory_bytes, filter(None, map(store_of(node).queues.get, queues))
+    limit, store = room.memory_bytes, store_of(node)
+    found = [*filter(None, map(store.queues.get, queues))]
     excess = node.machine.inner.footprint().data_bytes - limit
     # As at the limits for all messages, one stalled queue must not stop the nearly empty ones.
     has_reserve = all(each.bytes - each.dead_bytes <= limit // NEARLY_EMPTY_DIVISOR for each in found)
-    if excess < (limit // RESERVE_DIVISOR if has_reserve else 0):
+    has_failures = any(dead_letters.sizes_of(store, each)[0] > limit // NEARLY_EMPTY_DIVISOR for each in found)
+    if excess < (limit // RESERVE_DIVISOR // (2 if has_failures else 1) if has_reserve else 0):
         return None
     return Shortage(
         reason="quota",

@@ -18,6 +18,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE, SCOPE_SINCE
 
+from ..replicated import dead_letters
 from ..replicated.capacity import Capacity, quota
 from ..replicated.life_cycle import requeued_before
 from ..replicated.messages import NO_DETAILS, Details, Message
@@ -196,6 +197,9 @@ def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureR
     queue = store.queues.get(name)
     if queue is None:
         return "queue_gone"
+    # A dead letter that returns to its queue is redriven, which is the remedy for too many of them.
+    if details.source != name and dead_letters.exceeded(store, queue):
+        return "queue_full"
     size = len(message.payload) + details.counted_bytes
     return "queue_full" if queue.exceeded_limit(1, size, store.version) else queue
 

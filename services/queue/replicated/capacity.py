@@ -1,8 +1,8 @@
 """Checks the capacity limits for new messages, queues and labels.
 
-A check returns None, or an error result that says how to free space. It changes nothing. Dead letters have separate
-limits and do not count towards the limits of their queue. If they counted, failing consumers could fill a queue with
-dead letters, and it would reject new messages until an operator purged it.
+A check returns None, or an error result that says how to free space. It changes nothing. Dead letters do not take
+the space of their queue's other messages, so that a redrive has room for them. They have an allowance of their own
+(`dead_letters`).
 
 One stalled queue must not stop the others. So nearly empty queues may use a small reserve above each limit for all
 messages. The node adds the name of the largest queue to the error (`local.sending`), because only the node knows
@@ -11,13 +11,20 @@ which names the client may see.
 
 from collections.abc import Collection, Iterable, Mapping
 from itertools import chain
+from math import inf
 from operator import attrgetter
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
-from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE, HASHED_IDS_SINCE, MAKING_ROOM_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    DEAD_KEPT_SINCE,
+    DISK_LIMIT_SINCE,
+    HASHED_IDS_SINCE,
+    MAKING_ROOM_SINCE,
+)
 
+from . import dead_letters
 from .commands import ReportDisk
 from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
 from .events import DISK_TOPIC
@@ -58,9 +65,11 @@ class Capacity:
         self._limit = limits.in_force
 
     @property
-    def dead_bytes_max(self) -> int:
-        """The size limit for all dead letters. They never take more than half of any limit for all messages."""
+    def dead_bytes_max(self) -> float:
+        """The size above which dead letters are dropped. Older log versions allow at most half of any other limit."""
         limit = self._limit
+        if self._store.version >= DEAD_KEPT_SINCE:
+            return limit["dead_bytes_max"] if self._limits.is_set("dead_bytes_max") else inf
         # An unset `bytes_max` adds nothing: before `DISK_LIMIT_SINCE`, it equals the default of the memory limit.
         lowest = min(limit["disk_bytes_max"], limit["memory_bytes_max"])
         if self._limits.is_set("bytes_max"):
@@ -73,6 +82,10 @@ class Capacity:
         error = self.check_queues(wanted)
         if error is not None:
             return error
+        for name, (count, _) in wanted.items():
+            # A job may always replace itself with one follow-up.
+            if count > 0 and name in store.queues and (error := self._check_dead_letters(store.queues[name])):
+                return error
         sizes = wanted.values()
         error = self._check_total(wanted, sum(each[0] for each in sizes), sum(each[1] for each in sizes), large_bytes)
         for name, (count, size) in wanted.items():
@@ -90,10 +103,16 @@ class Capacity:
         queue = self._store.queues.get(name)
         if queue is None:
             return self.check({name: (1, size)}, large_bytes)
+        if (queue.dead_bytes or queue.settings.dead_letter_queue) and (error := self._check_dead_letters(queue)):
+            return error
         error = self._check_total({name: (1, size)}, 1, size, large_bytes)
         if error is None and (limit := queue.exceeded_limit(1, size, self._store.version)):
             error = self._full_error(queue, limit)
         return error
+
+    def _check_dead_letters(self, queue: Queue) -> ErrorResult | None:
+        usage = dead_letters.exceeded(self._store, queue)
+        return None if usage is None else quota(dead_letters.describe_excess(queue, usage))
 
     def check_dedup_ids(self, ids: Mapping[str, list[str]], version: int) -> ErrorResult | None:
         """Checks the space for new deduplication ids, by queue name. They are stored until `dedup_window` ends."""
@@ -174,17 +193,21 @@ class Capacity:
 
     def _fits_reserve(self, wanted: Wanted, used: int, added: int, limit: int) -> bool:
         """Returns True if the reserve above `limit` has room, and all queues that grow are nearly empty."""
-        if used + added > limit + min(max(limit // RESERVE_DIVISOR, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX):
-            return False
+        store, has_failures = self._store, False
         nearly_empty_bytes, own_bytes = min(limit // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES), 0
         for name, (count, size) in wanted.items():
-            queue = self._store.queues.get(name)
+            queue = store.queues.get(name)
             if queue is not None and count * MESSAGE_OVERHEAD_BYTES + size > 0:
                 if queue.bytes - queue.dead_bytes > nearly_empty_bytes:
                     return False
                 own_bytes += queue.bytes
+                has_failures |= dead_letters.sizes_of(store, queue)[0] > nearly_empty_bytes
+        reserve = min(max(limit // RESERVE_DIVISOR, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
+        if has_failures and store.version >= DEAD_KEPT_SINCE:
+            # A queue whose messages all fail stays nearly empty. It must leave room for the healthy queues.
+            reserve //= 2
         # The reserve only makes up for space that other queues have taken.
-        return own_bytes + added <= limit
+        return used + added <= limit + reserve and own_bytes + added <= limit
 
     def _total_error(self, name: str) -> ErrorResult:
         others = f"dead letters use {self._store.dead_bytes} bytes"

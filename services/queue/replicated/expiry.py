@@ -7,13 +7,16 @@ immediately to any number of existing messages.
   queue, as in RabbitMQ. Until then it takes space, but is never delivered. A delayed message is checked when its
   delay ends, and a message in flight when it is requeued.
 - Dead letters are sorted by the time of their failure. The oldest are dropped when they expire, or when they
-  exceed the count or size limit of their queue, or the size limit for all queues together.
+  exceed the count or size limit of their queue, or the size limit for all queues together. From log version
+  `DEAD_KEPT_SINCE` on, only the limits that a user has set apply.
 
 Each queue has a *due time*, the time of its next cleanup. After each log entry, that time is recomputed for the
 queues that the entry changed.
 """
 
 from collections.abc import Iterable, Iterator
+
+from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
 
 from .limits import FORGET_EVERY_MS, IDLE_MS, ROOM_IDLE_MS
 from .messages import Message
@@ -36,7 +39,7 @@ def advance(store: QueueStore, count_max: int) -> int:
     return dropped
 
 
-def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
+def drop_dead_of_all(store: QueueStore, bytes_max: float, count_max: int) -> int:
     """Drops dead letters while those of all queues together exceed `bytes_max`. Returns the number dropped.
 
     Drops at most `count_max`, oldest first, from the queue whose dead letters take the most bytes.
@@ -91,15 +94,25 @@ def update_due_times(store: QueueStore) -> None:
     store.changed_queues.clear()
 
 
+def use_version(store: QueueStore, version: int) -> None:
+    """Call this when the log version changes, which includes the first entry after a restore. The due times of dead
+    letters depend on it, and replicas with different due times could clean up their queues in a different order."""
+    before, store.version = store.version, version
+    if before < DEAD_KEPT_SINCE <= version and store.dead_bytes:
+        store.changed_queues.update(dict.fromkeys(queue for queue in store.queues.values() if queue.dead_bytes))
+        update_due_times(store)
+
+
 def _times_due(store: QueueStore, queue: Queue) -> Iterator[int]:
     if queue.dead:
-        if _has_too_many_dead(queue):
+        limits = queue.settings.dead_limits(store.version)
+        if limits.is_exceeded(len(queue.dead), queue.dead_bytes):
             yield AT_ONCE_MS
-        if queue.settings.dead_ttl_ms:
-            yield queue.expires_ms(_first_failed(store, queue)[1])
+        if limits.ttl_ms:
+            yield queue.expires_ms(_first_failed(store, queue)[1], store.version)
     for _, message in _heads(store, queue):
         if not message.expires_ms:
-            yield queue.expires_ms(message)
+            yield queue.expires_ms(message, store.version)
     if queue.dedup is not None and (oldest_ms := queue.dedup.window.oldest_ms()) is not None:
         yield oldest_ms + queue.settings.dedup_window_ms
 
@@ -126,7 +139,7 @@ def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:
         message_id, message = _first_failed(store, queue)
         if store.is_expired(queue, message):
             queue.counters.expired += 1
-        elif _has_too_many_dead(queue):
+        elif queue.settings.dead_limits(store.version).is_exceeded(len(queue.dead), queue.dead_bytes):
             queue.counters.dead_dropped += 1
         else:
             break
@@ -158,7 +171,3 @@ def _too_old(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
     for message_id, message in _heads(store, queue):
         if store.is_expired(queue, message):
             yield message_id, message
-
-
-def _has_too_many_dead(queue: Queue) -> bool:
-    return len(queue.dead) > queue.settings.max_dead or queue.dead_bytes > queue.settings.max_dead_bytes

@@ -14,6 +14,7 @@ def abandon(store: QueueStore, queue: Queue) -> None:
     _count(store, queue.name, len(queue))
     store.dead_bytes -= queue.dead_bytes
     store.by_source = {pair: count for pair, count in store.by_source.items() if pair[1] != queue.name}
+    store.bytes_by_source = {pair: store.bytes_by_source[pair] for pair in store.by_source}
     store.garbage += queue.take_parts()
     store.forget(queue)
 

@@ -15,7 +15,7 @@ from mufakat_server.services.base.replicated.versions import (
     UNANSWERED_SINCE,
 )
 
-from . import leftovers
+from . import dead_letters, leftovers
 from .limiter import obstacle_of
 from .messages import (
     DEAD,
@@ -204,6 +204,8 @@ def _forward_dead_letter(
     dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
     details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
     if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes, context.version):
+        return False
+    if to.dead_bytes and dead_letters.exceeded(store, to):
         return False
     # The moved message keeps its enqueue time, but gets the full TTL of the new queue.
     ttl_ms = to.settings.message_ttl_ms

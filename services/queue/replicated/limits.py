@@ -6,7 +6,7 @@ per-queue settings of `/queue/config`.
 """
 
 from mufakat_server.services.base.replicated.limits import Limit
-from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE, HASHED_IDS_SINCE
+from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, DISK_LIMIT_SINCE, HASHED_IDS_SINCE
 
 # Limits of the Raft group
 
@@ -31,7 +31,7 @@ LARGE_PAYLOAD_BYTES = 512
 #: divided by `RESERVE_DIVISOR`, within these bounds. The lower bound has room for the largest request.
 RESERVE_DIVISOR, RESERVE_BYTES_MIN, RESERVE_BYTES_MAX = 16, 8 << 20, 64 << 20
 #: A queue is *nearly empty* while its messages, without dead letters, take at most `NEARLY_EMPTY_BYTES`, and at
-#: most the limit divided by `NEARLY_EMPTY_DIVISOR`.
+#: most the limit divided by `NEARLY_EMPTY_DIVISOR`. If its dead letters take more, it gets only half of the reserve.
 NEARLY_EMPTY_BYTES, NEARLY_EMPTY_DIVISOR = 1 << 20, 64
 
 LIMITS = (
@@ -62,9 +62,9 @@ LIMITS = (
     ),
     Limit(
         "dead_bytes_max", 128 << 20, 0, 1 << 40,
-        "Bytes of all dead letters, at most half of the lowest limit for all messages. Above this limit, the queue "
-        "whose dead letters take the most bytes drops its oldest.",
-        "forgets",
+        "Bytes of all dead letters. If you set it, the queue whose dead letters take the most bytes drops its oldest "
+        "above this limit. Otherwise it follows `disk_bytes_max` and drops nothing, once all nodes support that.",
+        "forgets", successor="disk_bytes_max", retired_since=DEAD_KEPT_SINCE,
     ),
     Limit(
         "in_flight_per_queue_max", 100_000, 1, 10_000_000,
@@ -169,12 +169,12 @@ DEDUP_WINDOW_MS_MAX = 7 * 86_400_000
 #: this many of them, newest first. If all of those are expired or cancelled, the new message is not a duplicate.
 DEDUP_HOLDERS_CHECKED_MAX = 4
 
-#: Default limits for the number and size of the dead letters of a queue. The oldest are dropped first.
+#: The stored values of an unset `max_dead`, `max_dead_bytes` and `dead_ttl`. They apply before `DEAD_KEPT_SINCE`.
 DEAD_MAX_DEFAULT = 100_000
 DEAD_BYTES_MAX_DEFAULT = 64 << 20
-
-#: Default TTL of a dead letter, counted from its failure. 14 days is the longest retention in SQS.
 DEAD_TTL_MS_DEFAULT = 14 * 86_400_000
+#: The conversion of log version 0 sets `dead_bytes_max` to half of `bytes_max`, which is at least this much.
+CONVERTED_DEAD_BYTES_MIN = 2 << 30
 
 #: An unconfigured queue is deleted when it was empty for `IDLE_MS`. The check runs every `FORGET_EVERY_MS`.
 IDLE_MS = 86_400_000

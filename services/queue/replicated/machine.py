@@ -21,7 +21,12 @@ from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.room import Footprint
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, MAKING_ROOM_SINCE, PAYLOAD_FILES_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    BOUNDED_SINCE,
+    DEAD_KEPT_SINCE,
+    MAKING_ROOM_SINCE,
+    PAYLOAD_FILES_SINCE,
+)
 
 from ..moves.apply import cancel_move, move, move_on
 from ..moves.commands import CancelMove, Move, MoveOn
@@ -29,7 +34,7 @@ from ..schedules.apply import fire, schedule, unschedule
 from ..schedules.commands import Fire, Schedule, Unschedule
 from ..sweeps.apply import continue_sweep, start_sweep
 from ..sweeps.commands import ContinueSweep, StartSweep
-from . import commands, delays, expiry, life_cycle, limiting, queries, snapshots, sweeps
+from . import commands, dead_letters, delays, expiry, life_cycle, limiting, queries, snapshots, sweeps
 from .arrivals import NewMessages
 from .capacity import Capacity, report_disk, total_usage
 from .dequeuing import Dequeuer, with_content, without_content
@@ -80,7 +85,7 @@ class QueueMachine:
         self._use(QueueStore())
 
     def _use(self, store: QueueStore) -> None:
-        self.store = store
+        self.store, store.limits = store, self.limits
         self.payloads = QueuePayloads(store)
         self._capacity = capacity = self.CAPACITY(store, self.limits)
         self.turns = Turns(store)
@@ -146,6 +151,10 @@ class QueueMachine:
             expiry.update_due_times(self.store)
         return result
 
+    def on_raised(self, before: int, version: int) -> None:
+        if before < DEAD_KEPT_SINCE <= version:
+            dead_letters.unset_old_default(self.limits)
+
     def has_ready(self, source: Source) -> bool:
         """Returns True if a dequeue would find a message."""
         if isinstance(source, str):
@@ -205,7 +214,8 @@ class QueueMachine:
         """
         store = self.store
         now_ms = store.time_ms = context.time_ms
-        store.version = context.version
+        if store.version != context.version:
+            expiry.use_version(store, context.version)
         if store.in_flight_max != (in_flight_max := self.limits.in_force["in_flight_per_queue_max"]):
             # A node that was restored after the change skips this, so it must not change replicated state.
             store.in_flight_max = in_flight_max

@@ -21,6 +21,7 @@ from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, KNOW
 
 from .capacity import unset_max_bytes
 from .commands import Configure
+from .dead_letters import fullest
 from .limiter import QUEUE, Obstacle, bucket_of, limit_of, obstacle_of
 from .limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
 from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
@@ -201,7 +202,7 @@ def _oldest_ready(store: QueueStore, queue: Queue) -> Message | None:
 
 
 def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> QueueResult:
-    counters = queue.counters
+    counters, dead_usage = queue.counters, fullest(store, queue, shown.version)
     return {
         "queue": queue.name,
         "ready": queue.ready,
@@ -218,6 +219,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
         "groups_waiting_for_rate": 0 if queue.scopes is None else queue.scopes.waiting_for_rate,
         "bytes": queue.shown_bytes,
         "dead_bytes": queue.dead_bytes,
+        "dead_fullness": 0.0 if dead_usage is None else dead_usage.ratio,
         "enqueued_total": counters.enqueued,
         "delivered_total": counters.delivered,
         "redelivered_total": counters.redelivered,
@@ -235,6 +237,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
 def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
     """Returns the settings with the names and units of `/queue/config`."""
     backs_off = shown.version >= BACKOFF_SINCE and not settings.is_set("retry_ms")
+    dead = settings.dead_limits(shown.version)
     result: SettingsResult = {
         "visibility": settings.visibility_ms / 1000,
         "max_deliveries": settings.max_deliveries,
@@ -242,9 +245,9 @@ def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
         "max_bytes": settings.max_bytes if settings.has_max_bytes else shown.max_bytes,
         "message_ttl": settings.message_ttl_ms / 1000 or None,
         "paused": settings.paused,
-        "max_dead": settings.max_dead,
-        "max_dead_bytes": settings.max_dead_bytes,
-        "dead_ttl": settings.dead_ttl_ms / 1000 or None,
+        "max_dead": dead.count_max,
+        "max_dead_bytes": dead.bytes_max,
+        "dead_ttl": dead.ttl_ms and dead.ttl_ms / 1000,
         "retry_delay": None if backs_off else settings.retry_ms / 1000,
         "retry_factor": settings.retry_factor,
         "retry_delay_max": (settings.backoff_ms_max if backs_off else settings.retry_ms_max) / 1000,
@@ -302,6 +305,7 @@ def peek(
     contains: str = "",
     *,
     wall_ms: int,
+    version: int = KNOWN,
 ) -> PeekResult:
     """Returns one page of the messages in `state` that have the text `contains` in their payload.
 
@@ -322,13 +326,13 @@ def peek(
             break
         last = cursor
         message = store.messages.get(cursor.msg_id)
-        if message is not None and not _is_expired(store, message, now_ms):
+        if message is not None and not _is_expired(store, message, now_ms, version):
             size += message.content_bytes
             if isinstance(message.payload, PayloadRef):
                 unchecked += bool(contains)
             elif not any(map(message.payload.__contains__, needles)):
                 continue
-            messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms))
+            messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms, version))
             cursors.append(cursor)
     if unchecked:
         page["cursors"] = [each.as_text(state) for each in cursors]
@@ -349,18 +353,18 @@ def matching(page: PeekResult, limit: int, contains: str) -> PeekResult:
     return {"messages": [message for message, _ in found[:limit]], "next": cursor}
 
 
-def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> FindResult | None:
+def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int, version: int = KNOWN) -> FindResult | None:
     """Looks up a message in all queues and states. Returns it as a page like that of `peek`, or None if not found."""
     message = store.messages.get(message_id)
-    if message is None or store.is_leftover(message_id, message) or _is_expired(store, message, now_ms):
+    if message is None or store.is_leftover(message_id, message) or _is_expired(store, message, now_ms, version):
         return None
-    shown = [_peeked(store, message_id, message, now_ms, wall_ms)]
+    shown = [_peeked(store, message_id, message, now_ms, wall_ms, version)]
     return {"queue": message.queue, "state": STATES[message.state], "messages": shown, "next": None}
 
 
-def _is_expired(store: QueueStore, message: Message, now_ms: int) -> bool:
+def _is_expired(store: QueueStore, message: Message, now_ms: int, version: int) -> bool:
     """Returns True if the message has expired, although it has not been removed yet."""
-    expires_ms = store.queues[message.queue].expires_ms(message)
+    expires_ms = store.queues[message.queue].expires_ms(message, version)
     return message.state != IN_FLIGHT and 0 < expires_ms <= now_ms
 
 
@@ -409,10 +413,13 @@ def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:
     return iter_sorted(above)
 
 
-def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int) -> MessageResult:
+def _peeked(
+    store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int, version: int
+) -> MessageResult:
     due_in_ms = message.due_ms - (DATED_MS + wall_ms if message.due_ms > DATED_MS else now_ms)
     queue, consumer = store.queues[message.queue], message.consumer
-    expires_ms, running_s = queue.expires_ms(message), _seconds_since(queue.running.get(message_id), now_ms)
+    expires_ms = queue.expires_ms(message, version)
+    running_s = _seconds_since(queue.running.get(message_id), now_ms)
     shown: MessageResult = {
         "msg_id": str(message_id),
         "payload": message.payload,

@@ -20,8 +20,8 @@ class SettingsResult(TypedDict):
     max_bytes: int
     message_ttl: float | None
     paused: bool
-    max_dead: int
-    max_dead_bytes: int
+    max_dead: int | None
+    max_dead_bytes: int | None
     dead_ttl: float | None
     retry_delay: float | None
     retry_factor: float
@@ -53,6 +53,7 @@ class QueueResult(TypedDict):
     groups_waiting_for_rate: int
     bytes: int
     dead_bytes: int
+    dead_fullness: float
     enqueued_total: int
     delivered_total: int
     redelivered_total: int

@@ -12,12 +12,13 @@ As in SQS FIFO queues, a *message group* offers one message at a time: its *acti
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
+from typing import NamedTuple
 
 import msgspec
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.limits import text_bytes
-from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DISK_LIMIT_SINCE
+from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, DISK_LIMIT_SINCE
 
 from ..moves.scope import MoveScope
 from .commands import Configure
@@ -53,7 +54,7 @@ SQS_LABEL = "sqs/CreatedTimestamp"
 _ID_RANGE = 1 << 64
 
 #: The settings that can be unset. An unset one stores its value of `PLAIN`, which applies only in older log versions.
-OPTIONAL = ("max_bytes", "retry_ms", "retry_ms_max")
+OPTIONAL = ("max_bytes", "max_dead", "max_dead_bytes", "dead_ttl_ms", "retry_ms", "retry_ms_max")
 
 #: Pairs of `(name, value)`, sorted by name.
 Labels = tuple[tuple[str, str], ...]
@@ -67,6 +68,18 @@ def merged(labels: Labels, changes: tuple[tuple[str, str | None], ...]) -> Label
 
 def labels_bytes(labels: Labels) -> int:
     return sum(LABEL_OVERHEAD_BYTES + text_bytes(name) + text_bytes(text) for name, text in labels)
+
+
+class DeadLimits(NamedTuple):
+    """The limits at which a queue drops its oldest dead letters. None means no limit."""
+
+    count_max: int | None
+    bytes_max: int | None
+    ttl_ms: int | None
+
+    def is_exceeded(self, count: int, size: int) -> bool:
+        has_too_many = self.count_max is not None and count > self.count_max
+        return has_too_many or (self.bytes_max is not None and size > self.bytes_max)
 
 
 class QueueSettings(msgspec.Struct, frozen=True):
@@ -83,7 +96,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     #: TTL of the messages without their own TTL, including existing messages. 0 means no TTL.
     message_ttl_ms: int = 0
     paused: bool = False
-    #: Limits for the number and size of dead letters. The oldest are dropped first.
+    #: Limits for the number and size of dead letters. Read these and `dead_ttl_ms` through `dead_limits`.
     max_dead: int = DEAD_MAX_DEFAULT
     max_dead_bytes: int = DEAD_BYTES_MAX_DEFAULT
     #: TTL of a dead letter, counted from its failure. 0 means no TTL.
@@ -114,6 +127,14 @@ class QueueSettings(msgspec.Struct, frozen=True):
     def is_set(self, name: str) -> bool:
         """Returns True if an `OPTIONAL` setting is set. Older log versions did not record a choice of the default."""
         return getattr(self, name) != getattr(PLAIN, name) or name in self.chosen
+
+    def dead_limits(self, version: int) -> DeadLimits:
+        is_old = version < DEAD_KEPT_SINCE
+        return DeadLimits(
+            self.max_dead if is_old or self.is_set("max_dead") else None,
+            self.max_dead_bytes if is_old or self.is_set("max_dead_bytes") else None,
+            (self.dead_ttl_ms or None) if is_old or self.is_set("dead_ttl_ms") else None,
+        )
 
     def changed_by(self, command: Configure, version: int) -> "QueueSettings":
         given = {
@@ -248,9 +269,9 @@ def iter_sorted(heap: list[int]) -> Iterator[int]:
 
 class Queue:
     __slots__ = (
-        "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dedup", "delayed", "due_ms", "empty_since_ms",
-        "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "running", "scopes",
-        "settings", "turn",
+        "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_large_bytes", "dedup", "delayed", "due_ms",
+        "empty_since_ms", "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "running",
+        "scopes", "settings", "turn",
     )  # fmt: skip
 
     def __init__(
@@ -282,6 +303,8 @@ class Queue:
         #: The size of all messages, including overhead, and the size of the dead letters among them.
         self.bytes = 0
         self.dead_bytes = 0
+        #: The part of `dead_bytes` that large payloads take.
+        self.dead_large_bytes = 0
         #: The time of the next cleanup of this queue, such as removing expired messages. 0 means never.
         self.due_ms = 0
         #: The time at which the queue became empty. Meaningless while it has messages.
@@ -324,10 +347,10 @@ class Queue:
             return "max_bytes" if version < DISK_LIMIT_SINCE or settings.has_max_bytes else None
         return None
 
-    def expires_ms(self, message: Message) -> int:
+    def expires_ms(self, message: Message, version: int) -> int:
         """Returns the time at which a message of this queue expires. 0 means never."""
         if message.state == DEAD:
-            ttl_ms, start_ms = self.settings.dead_ttl_ms, message.since_ms
+            ttl_ms, start_ms = self.settings.dead_limits(version).ttl_ms, message.since_ms
         elif message.expires_ms:
             return message.expires_ms
         else:
@@ -376,6 +399,7 @@ class Queue:
             self.delayed.add(message_id)
         else:
             self.dead_bytes += message.counted_bytes
+            self.dead_large_bytes += message.large_bytes
             self.dead.add(message_id)
             self.dead_by_age.add(message.since_ms * _ID_RANGE + message_id)
 
@@ -457,7 +481,7 @@ class Queue:
         for lane in self.lanes:
             parts += (*lane.fresh.parts(), *lane.returned.take_parts())
         self.lanes, self.in_flight, self.running, self.groups = [], set(), {}, None
-        self.ready = self.held_up = self.bytes = self.dead_bytes = 0
+        self.ready = self.held_up = self.bytes = self.dead_bytes = self.dead_large_bytes = 0
         return parts
 
     def leave(self, message_id: int, message: Message) -> bool:
@@ -480,6 +504,7 @@ class Queue:
             self.delayed.discard(message_id)
         else:
             self.dead_bytes -= message.counted_bytes
+            self.dead_large_bytes -= message.large_bytes
             self.dead.remove(message_id)
             self.dead_by_age.remove(message.since_ms * _ID_RANGE + message_id)
         return state == READY and not is_held_up

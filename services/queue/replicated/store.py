@@ -17,6 +17,7 @@ import msgspec
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import (
     AGES_SINCE,
     BOUNDED_SINCE,
@@ -34,7 +35,7 @@ from .deadlines import DeadlineCalendar
 from .events import READY_TOPIC
 from .idle import IdleQueues
 from .limiter import QUEUE, Limiter, allowance_of
-from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
+from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, LIMITS, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
 from .message_table import MessageTable
 from .messages import (
     DATED_MS,
@@ -71,6 +72,8 @@ class QueueStore:
         self.last_turn = 0
         #: Name -> the number of other queues that have it as their `dead_letter_queue`. Derived from the settings.
         self.dead_letter_queues: dict[str, int] = {}
+        #: The limits of the Raft group. The state machine replaces this object with its own.
+        self.limits = Limits(LIMITS)
         #: The limit `in_flight_per_queue_max` as of the last entry.
         self.in_flight_max = 0
         #: The queues that a limit or setting may have stopped holding back. They are announced after the command.
@@ -89,6 +92,8 @@ class QueueStore:
         self.dead_bytes = 0
         #: `(source, queue)` -> number of messages in `queue` that failed in `source`. Derived from the messages.
         self.by_source: dict[tuple[str, str], int] = {}
+        #: The `counted_bytes` and the `large_bytes` of the same messages.
+        self.bytes_by_source: dict[tuple[str, str], tuple[int, int]] = {}
         #: Cluster time of the last entry. Cluster time is the clock that the leader writes into each entry.
         self.time_ms = 0
         self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
@@ -332,7 +337,7 @@ class QueueStore:
             queue.lane(message.priority).note_removed(message_id, message, self.messages.__contains__)
 
     def is_expired(self, queue: Queue, message: Message) -> bool:
-        expires_ms = queue.expires_ms(message)
+        expires_ms = queue.expires_ms(message, self.version)
         return expires_ms != 0 and expires_ms <= self.time_ms
 
     # Running sweeps
@@ -431,9 +436,14 @@ class QueueStore:
     def _count_for_source(self, message: Message, change: int) -> None:
         """Updates `by_source`. A message that has failed again is a dead letter of its current queue instead."""
         if message.details is not None and (source := message.details.source) and message.state != DEAD:
-            count = self.by_source.pop((source, message.queue), 0) + change
-            if count:
-                self.by_source[source, message.queue] = count
+            pair = source, message.queue
+            size, large = self.bytes_by_source.pop(pair, (0, 0))
+            if count := self.by_source.pop(pair, 0) + change:
+                self.by_source[pair] = count
+                self.bytes_by_source[pair] = (
+                    size + change * message.counted_bytes,
+                    large + change * message.large_bytes,
+                )
 
     def _note_group(self, queue: Queue, message: Message) -> None:
         if message.details is not None and message.details.group:

@@ -29,6 +29,7 @@ class Driver(MachineLog):
     def restored(self) -> "Driver":
         """Returns a new driver, restored from a snapshot of the current state."""
         machine = QueueMachine()
+        machine.limits.restore(self.machine.limits.row())
         machine.restore(list(self.machine.snapshot()))
         twin = Driver(machine, self.time_ms)
         twin.index, twin.joins, twin.version = self.index, self.joins, self.version

@@ -6,8 +6,10 @@ nothing. After each log entry, it asks whether the documentation allows what hap
 
 from collections import Counter
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
+from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
 from mufakat_server.services.queue.moves.commands import Move, MoveOn
 from mufakat_server.services.queue.replicated import commands, queries
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY, Message
@@ -82,6 +84,10 @@ class Ledger:
         #: The ids of the messages of deleted queues.
         self._deleted: set[int] = set()
         self._known_settings: dict[str, QueueSettings] = {}
+        #: The limits for dead letters that each queue was given. No other limit may drop one.
+        self.given: dict[str, dict[str, int]] = {}
+        #: The queues whose dead letters exceeded their `max_bytes` before this entry.
+        self._stopped: set[str] = set()
 
     @property
     def store(self) -> QueueStore:
@@ -101,6 +107,9 @@ class Ledger:
 
     def apply(self, command: Any) -> None:
         self._command = command
+        if isinstance(command, commands.Configure):
+            limits = {name: getattr(command, name) for name in ("max_dead", "dead_ttl_ms")}
+            self.given.setdefault(command.queue, {}).update({k: v for k, v in limits.items() if v is not None})
         self._audit(self.driver(command))
         self.advance(0)
 
@@ -112,7 +121,14 @@ class Ledger:
 
     def _summary(self) -> tuple[Any, ...]:
         store = self.store
-        derived = store.by_source, store.sweeps.scopes, [*store.dates], len(store.calendar), len(store.consumers)
+        derived = (
+            store.by_source,
+            store.bytes_by_source,
+            store.sweeps.scopes,
+            [*store.dates],
+            len(store.calendar),
+            len(store.consumers),
+        )
         return self.driver.state(), self.driver.machine.used(), derived, dict(store.sweeps.leftovers)
 
     def _audit(self, answer: dict[str, Any]) -> None:
@@ -137,6 +153,7 @@ class Ledger:
         self.expect(records.keys() == self.present.keys(), "only accepted messages", records)
         for name in self.store.queues:
             self._check_queue(name)
+        self._stopped = set(filter(self._has_too_many_dead, self.store.queues))
 
     def _in(self, queue: str, *states: int) -> list[Account]:
         return [each for each in self.present.values() if each.record.queue == queue and each.record.state in states]
@@ -195,7 +212,8 @@ class Ledger:
             return account.expires_ms <= self.driver.time_ms
         if account.planned_ms and not settings.is_sqs:
             return False
-        ttl_ms = settings.dead_ttl_ms if account.record.state == DEAD else settings.message_ttl_ms
+        dead_ttl_ms = self.given[account.record.queue].get("dead_ttl_ms", 0)
+        ttl_ms = dead_ttl_ms if account.record.state == DEAD else settings.message_ttl_ms
         return 0 < ttl_ms <= self.driver.time_ms - account.since_ms
 
     def _reason(self, account: Account, answer: dict[str, Any], records: dict[int, Message]) -> str:
@@ -220,7 +238,7 @@ class Ledger:
         if state == DEAD or self._has_failed(account):
             failed_ms = account.since_ms if state == DEAD else self.driver.time_ms
             kept = [each.since_ms for each in self._in(queue, DEAD) if each.id in records]
-            if len(kept) < self._settings(account).max_dead:
+            if len(kept) < self.given[queue].get("max_dead", inf):
                 self.expect(False, "dead_ttl", account)
             else:
                 self.expect(failed_ms <= min(kept), "max_dead", account)
@@ -285,11 +303,14 @@ class Ledger:
                 each.features.add("deduplication")
             return
         if not id:
-            self.expect(self._is_full(sent.queue), "rejection", sent)
+            self.expect(self._refuses(sent.queue), "rejection", sent)
             for each in self._in(sent.queue, READY, DELAYED, IN_FLIGHT):
                 each.features.add("full_queues")
             return
         self.expect(not holders, "deduplication", holders)
+        # A job may replace itself with a follow-up.
+        is_replacement = "then" in features and self._acknowledged_in() == sent.queue
+        self.expect(is_replacement or sent.queue not in self._stopped, "too many dead letters", sent)
         record = self.store.messages.get(id)
         assert record is not None and id not in self.present, (id, sent)
         planned_ms = sent.date_ms or (sent.delay_ms and now_ms + sent.delay_ms)
@@ -311,6 +332,9 @@ class Ledger:
         self.accepted.append(account)
         if sent.dedup_id and not sent.until_done:
             self._windows[sent.queue, sent.dedup_id] = account, now_ms + self._settings(account).dedup_window_ms
+
+    def _acknowledged_in(self) -> str:
+        return next(each.record.queue for each in self.accepted if each.id == self._command.msg_id)
 
     def _holders(self, sent: commands.Enqueue) -> list[Account]:
         """Returns the messages that make `sent` a duplicate."""
@@ -345,7 +369,7 @@ class Ledger:
             elif move.state == "failed":
                 ready = self._in(move.said.queue, READY)
                 targets = {move.said.to or (each.record.details or NO_DETAILS).source for each in ready}
-                holds = {"no_source": "" in targets, "queue_full": any(map(self._is_full, targets - {""}))}
+                holds = {"no_source": "" in targets, "queue_full": any(map(self._refuses, targets - {""}))}
                 self.expect(holds.get(move.trouble), "move failed", move)
             if move.state != "running":
                 del self._owed[id]
@@ -392,6 +416,7 @@ class Ledger:
         self._windows = {key: window for key, window in self._windows.items() if key[0] != name}
         self._removed = Counter({key: count for key, count in self._removed.items() if key[0] != name})
         self._known_settings.pop(name, None)
+        self.given.pop(name, None)
 
     def _check_sweeps(self) -> None:
         for id, sweep in list(self._sweeps.items()):
@@ -417,6 +442,13 @@ class Ledger:
     def _is_full(self, name: str) -> bool:
         settings, (count, size) = self.store.queues[name].settings, self._size(name)
         return count >= settings.max_messages or size + MESSAGE_BYTES_MAX > settings.max_bytes
+
+    def _has_too_many_dead(self, name: str) -> bool:
+        size = sum(each.record.counted_bytes for each in self._in(name, DEAD))
+        return self.driver.version >= DEAD_KEPT_SINCE and size > self.store.queues[name].settings.max_bytes
+
+    def _refuses(self, name: str) -> bool:
+        return self._is_full(name) or name in self._stopped
 
     def _check_queue(self, name: str) -> None:
         queue, now_ms = self.store.queues[name], self.driver.time_ms

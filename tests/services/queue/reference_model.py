@@ -55,9 +55,9 @@ class ReferenceQueues:
         dead = [m for m in self.messages if m["queue"] == queue and m["state"] == "dead"]
         dead.sort(key=lambda m: (m["since"], m["id"]))
         size = sum(map(self._bytes, dead))
-        if dead and (
-            self._is_expired(now_ms, dead[0]) or len(dead) > settings["max_dead"] or size > settings["max_dead_bytes"]
-        ):
+        used = {"max_dead": len(dead), "max_dead_bytes": size}
+        is_over = any(settings[name] is not None and used[name] > settings[name] for name in used)
+        if dead and (is_over or self._is_expired(now_ms, dead[0])):
             return dead[0]
         return next((head for head in self._heads(queue) if self._is_expired(now_ms, head)), None)
 
@@ -405,9 +405,9 @@ class ReferenceQueues:
             "max_deliveries": 20,
             "message_ttl_ms": 0,
             "paused": False,
-            "max_dead": 100_000,
-            "max_dead_bytes": 64 << 20,
-            "dead_ttl_ms": 14 * 86_400_000,
+            "max_dead": None,
+            "max_dead_bytes": None,
+            "dead_ttl_ms": None,
             "retry_ms": None,
             "retry_factor": 2,
             "retry_ms_max": None,
@@ -497,7 +497,7 @@ class ReferenceQueues:
         to = self.settings[queue]["dead_letter_queue"]
         anew = {"first_ms": 0, "receipt": 0, "deliveries": 0}
         moved = {**message, **anew, "queue": to, "source": queue}
-        if to in self.settings and to != queue and not self._exceeded_limit(moved):
+        if to in self.settings and to != queue and not self._exceeded_limit(moved) and not self._is_stopped(to):
             message.update(moved, expires=0, arrived=now_ms)
             self._requeue(message)
 
@@ -506,6 +506,10 @@ class ReferenceQueues:
             message["position"] = self.next_id
             self.next_id += 1
         self._make_ready(message)
+
+    def _is_stopped(self, queue: str) -> bool:
+        size = sum(self._bytes(m) for m in self.messages if m["queue"] == queue and m["state"] == "dead")
+        return size > (self.settings[queue]["max_bytes"] or size)
 
     def _exceeded_limit(self, new: dict[str, Any]) -> str | None:
         """Returns the limit of its queue that the message would exceed, or None."""
@@ -575,7 +579,7 @@ class ReferenceQueues:
         if message["state"] != "dead" and message["expires"]:
             return message["expires"] <= now_ms
         if message["state"] == "dead":
-            return 0 < settings["dead_ttl_ms"] <= now_ms - message["since"]
+            return 0 < (settings["dead_ttl_ms"] or 0) <= now_ms - message["since"]
         return 0 < settings["message_ttl_ms"] <= now_ms - message["arrived"]
 
     @staticmethod

@@ -42,6 +42,7 @@ def fail_next(queue):
 
 @pytest.mark.parametrize("kind", DELAYED)
 def test_dead_ttl_counts_from_the_failure(queue, kind):
+    queue(Configure("q", dead_ttl_ms=14 * DAY))
     queue = after_the_delay(queue, DELAYED[kind])
     queue.advance(20 * DAY)
     fail_next(queue)

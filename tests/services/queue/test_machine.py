@@ -91,9 +91,11 @@ class TestLimits:
         assert "purge" in answers[2]["detail"]
         assert "max_messages" in answers[2]["detail"]
 
-    def test_total_dead_letter_limit_evicts_from_the_queue_with_the_most(self, queue):
-        """Dead letters use at most half of `bytes_max`."""
-        queue.machine.limits.set([("bytes_max", 4 * 400)])
+    @pytest.mark.parametrize(("version", "limit"), [(18, None), (19, 800)])
+    def test_total_dead_letter_limit_evicts_from_the_queue_with_the_most(self, queue, version, limit):
+        """Older log versions also limit the dead letters to half of `bytes_max`."""
+        queue.version = version
+        queue.machine.limits.set([("bytes_max", 4 * 400), ("dead_bytes_max", limit)])
         first = dead_letter(queue, 2, "a", b"x" * 100)
         other = dead_letter(queue, 1, "b", b"x" * 100)
         assert queue.machine.next_due_ms() == queue.time_ms
@@ -103,7 +105,7 @@ class TestLimits:
         assert (dead(queue, "a"), dead(queue, "b")) == (first[1:], other)
         assert queue.machine.used()["dead_bytes_max"] == 800
         assert [queue(Enqueue("c", b"x" * 100))["ok"] for _ in range(3)] == [True, True, False]
-        assert queue.machine.next_due_ms() > queue.time_ms
+        assert queue.machine.next_due_ms() != queue.time_ms
 
 
 class TestWorkPerEntry:

@@ -48,6 +48,10 @@ def assert_balanced(driver: Driver, queue: str) -> None:
     store = driver.machine.store
     found = [each for _, each in store.messages.items() if each.details and each.state != State.DEAD]
     assert store.by_source == dict(Counter((m.details.source, m.queue) for m in found if m.details.source))
+    for pair, sizes in store.bytes_by_source.items():
+        there = [m for m in found if (m.details.source, m.queue) == pair]
+        assert sizes == (sum(m.counted_bytes for m in there), sum(m.large_bytes for m in there))
+    assert store.bytes_by_source.keys() == store.by_source.keys()
 
 
 def assert_groups_in_order(driver: Driver, twin: ReferenceQueues, queue: str) -> None:

@@ -75,7 +75,9 @@ async def test_queue_keeps_working_during_the_count(queue, monkeypatch):
     monkeypatch.setattr(retention, "MESSAGES_PER_SLICE", 2)
     put(queue, "q", *[b"1"] * 20)
     store = queue.machine.store
-    reduction = retention.Reduction(store, store.queues["q"], QueueSettings(message_ttl_ms=1), queue.time_ms + 5)
+    reduction = retention.Reduction(
+        store, store.queues["q"], QueueSettings(message_ttl_ms=1), queue.time_ms + 5, queue.version
+    )
 
     counting = asyncio.create_task(reduction.removals())
     while not counting.done():

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from msgspec.structs import astuple, replace
 
-from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, KNOWN
+from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, KNOWN
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import commands, sweeps
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
@@ -26,6 +26,7 @@ QUEUES = ("jobs", SQS)
 STEPS = 400
 #: The longest delay exceeds `message_ttl` and `dead_ttl`.
 TTL_MS, DELAYS_MS = 6_000, (300, 1_000, 7_000)
+YEAR_MS = 365 * 86_400_000
 
 
 class Workload:
@@ -63,14 +64,15 @@ class Workload:
         return feature in self._features and self._rng.random() < chance
 
     def _configure(self, queue: str) -> None:
+        keeps_dead = self._ledger.driver.version >= DEAD_KEPT_SINCE and self._rng.random() < 0.5
         self._apply(
             commands.Configure(
                 queue,
                 visibility_ms=2_000,
                 max_deliveries=2 if "dead_letters" in self._features else 0,
                 message_ttl_ms=self._rng.choice((0, TTL_MS)),
-                dead_ttl_ms=TTL_MS,
-                max_dead=self._rng.choice((2, 50)),
+                dead_ttl_ms=None if keeps_dead else TTL_MS,
+                max_dead=None if keeps_dead else self._rng.choice((2, 50)),
                 retry_ms_max=2_000,
                 dedup_window_ms=2_000,
                 labels=((SQS_LABEL, "1"),) if queue == SQS else (),
@@ -210,6 +212,9 @@ class Workload:
             while ids := self._in_flight():
                 self._apply(commands.Ack(ids[0]))
                 self._apply(commands.Dequeue(queue, 1_000, several=True))
-        self._wait(TTL_MS)
+        self._wait(YEAR_MS)
+        for queue in QUEUES:
+            if "dead_ttl_ms" not in ledger.given[queue]:
+                self._apply(commands.Purge(queue, (State.DEAD,)))
         ledger.expect(not ledger.present, "queues drain", ledger.present)
         ledger.expect(not ledger.store.bytes and not ledger.store.consumers, "memory is freed", ledger.store.bytes)

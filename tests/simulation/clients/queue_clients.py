@@ -422,7 +422,11 @@ class QueueClient(Client):
             if delay_s is not None:
                 body["delay"] = delay_s
         asked = await self.request(f"/queue/{kind}", body)
-        self._ended(kind, delivery, asked, asked.told, delay_s=body.get("delay", 0.0))
+        delay_s = body.get("delay", 0.0)
+        if "delay" not in body and asked.told is not None and asked.told.get("state") == "delayed":
+            self.world.count("queue: default backoff")
+            delay_s = 2.0 ** (delivery.number - 2)
+        self._ended(kind, delivery, asked, asked.told, delay_s=delay_s)
 
     async def _extend(self, delivery: Delivery) -> None:
         visibility_s = self.random.choice(VISIBILITIES_S)

@@ -9,7 +9,7 @@ import { Name } from "../shared/names.js";
 const TROUBLES = {
   no_source: "The next message was never a dead letter.",
   queue_gone: "The next message's queue was deleted.",
-  queue_full: "The next message's queue is full.",
+  queue_full: "The next message's queue is full, or has too many dead letters.",
 };
 
 /** `ready` is the number of ready messages. `tell` is called with a message about the completed action. */

@@ -27,8 +27,9 @@ export function toQueue(queue, state) {
   return to("queues", { ...read().asked, queue, state, text: "", from: "" });
 }
 
-/** Tags a queue that has no room for another message of its average size. Dead letters do not count. */
+/** Tags a queue that has no room for another message of its average size, or too many dead letters. */
 export function Full({ is }) {
+  if (is.dead_fullness > 1) return html` <${Tag} kind="gone">full of dead letters<//>`;
   const held = is.ready + is.in_flight + is.delayed;
   const size = is.bytes - is.dead_bytes;
   const isFull = held >= is.settings.max_messages || size + size / Math.max(1, held) > is.settings.max_bytes;

@@ -22,10 +22,10 @@ const SETTINGS = {
   message_ttl: ["Time to live, seconds", seconds, "A waiting message expires after this time, unless it has its own TTL. 0: never."],
   dedup_window: ["Deduplication window, seconds", duration, "How long a dedup_id in window mode blocks duplicates."],
   max_messages: ["Messages", count, "Above this, new messages are refused."],
-  max_bytes: ["Bytes", bytes, "Above this, new messages are refused. Until it is set, it follows the disk limit."],
-  max_dead: ["Dead letters", count, "Above this, the oldest are dropped. 0: keep none."],
-  max_dead_bytes: ["Bytes of dead letters", bytes, "Above this, the oldest are dropped. 0: keep none."],
-  dead_ttl: ["Dead letter lifetime, seconds", seconds, "Counted from its failure. 0: forever."],
+  max_bytes: ["Bytes", bytes, "Above this, new messages are refused. The dead letters may take as much again. Until it is set, it follows the disk limit."],
+  max_dead: ["Dead letters", count, "Above this, the oldest are dropped. 0: keep none. Empty: keep all.", "no limit"],
+  max_dead_bytes: ["Bytes of dead letters", bytes, "Above this, the oldest are dropped. 0: keep none. Empty: keep all.", "no limit"],
+  dead_ttl: ["Dead letter lifetime, seconds", seconds, "Counted from its failure. Empty or 0: forever.", "forever"],
 };
 
 /** A queue has these settings only when all nodes support them. */
