@@ -2,6 +2,7 @@
 
 import os
 import socket
+import subprocess
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -17,7 +18,8 @@ from mufakat_server.services.tools.launcher.errors import UsageError
 from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 from tests.cluster.compose_settings import container_environ
-from tests.cluster.tools import call, single_node
+from tests.cluster.tools import call, node_environ, single_node
+from tests.released.checkout import check_out, command_of
 
 TOKENS = {"MUFAKAT_AUTH_TOKENS": "admin:hush-hush"}
 ANONYMOUS = {"MUFAKAT_ALLOW_ANONYMOUS": "true"}
@@ -83,6 +85,19 @@ def test_containers_share_a_generated_secret(tmp_path, topology):
     secrets = {load_settings(environ).cluster_secret for environ in environs}
 
     assert secrets == {(tmp_path / "cluster-secret").read_text().strip()}
+
+
+@pytest.mark.long
+def test_image_of_0_4_0_accepts_the_variables_of_the_compose_files(tmp_path):
+    """It also rejects a name with an underscore, if the name resembles one of its settings."""
+    check_out("eca1a505", tmp_path / "old")
+    shell = ANONYMOUS | {"MUFAKAT_CLUSTER_SECRET": "s" * 16}
+    environ = node_environ() | container_environ(tmp_path, TOPOLOGIES["combined"], "node1", shell)
+    command = [*command_of(tmp_path / "old"), "serve", "--check"]
+
+    done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
+
+    assert (done.stdout, done.stderr) == ("The settings are valid.\n", "")
 
 
 @pytest.mark.parametrize("step", [DockerBackend.prepare, DockerBackend.check_restart])

@@ -15,6 +15,7 @@ from mufakat_server.services.tools.launcher.backends.docker_engine import COMPOS
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.topology import REDIS_PORT, TOPOLOGIES
+from tests.cluster.compose_settings import SHARED_VOLUME
 from tests.cluster.partition_cases import COMPOSE_CASES
 from tests.cluster.tools import call, free_port_offset, served, wait_until
 from tests.docker.conftest import ENVIRON
@@ -23,6 +24,8 @@ pytestmark = pytest.mark.docker
 
 #: An image name that exists only during a test, so that Compose behaves as in a new clone.
 NEW_IMAGE = "mufakat:first-start"
+#: For settings that a test loads outside a container, where the shared volume is missing.
+SECRET = {"MUFAKAT_CLUSTER_SECRET": "only for these tests"}
 
 
 @pytest.mark.parametrize(("name", "flags"), [("separated", ""), ("combined", "-f docker-compose.combined.yml ")])
@@ -54,10 +57,14 @@ def test_first_start_pulls_nothing_and_doctor_advises_compose(base_image, name, 
         (id,) = {call(node.client_port, "/health")[1]["cluster"] for node in topology.nodes}
         assert re.fullmatch("[0-9a-f]{16}", id)
         assert all(call(node.client_port, "/status")[1]["partitions_allowed"] for node in topology.nodes)
+        secret = compose(f"exec -T node1 cat {SHARED_VOLUME}/cluster-secret")
+        assert re.fullmatch("[0-9a-f]{64}\n", secret)
+        assert compose("exec -T node2 mufakat serve --check") == "The settings are valid.\n"
         compose("down")
         compose("up --detach")
         wait_until(lambda: all(is_ready(node.client_port) for node in topology.nodes), timeout_seconds=90)
         assert call(topology.nodes[-1].client_port, "/health")[1]["cluster"] == id
+        assert compose(f"exec -T node3 cat {SHARED_VOLUME}/cluster-secret") == secret
         compose("kill node2")
         assert f"`docker compose {flags}start node2`" in compose("exec -T node1 mufakat doctor", exit_code=1)
     finally:
@@ -87,7 +94,7 @@ def test_any_node_pulls_a_given_image_but_not_the_default_image(base_image, file
 def test_compose_allows_partitions_by_default_only_on_loopback(base_image, file, given, expected):
     command = [*detect_engine().compose, "-f", file, "config"]
 
-    printed = subprocess.check_output(command, cwd=COMPOSE_FOLDER, env=ENVIRON | given)
+    printed = subprocess.check_output(command, cwd=COMPOSE_FOLDER, env=ENVIRON | SECRET | given)
 
     services = yaml.safe_load(printed)["services"].values()
     environs = [each["environment"] for each in services if "mufakat" in each["image"]]

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 import tomllib
 from typing import Any
 
@@ -69,6 +70,18 @@ def test_the_image_knows_its_version(built_image):
     said = call_docker("run", "--rm", "--network=none", built_image, "mufakat", "--version")
 
     assert said == f"mufakat, version {VERSION}\nmufakat-server, version {VERSION}\n"
+
+
+def test_image_starts_only_with_tokens_or_the_explicit_setting(built_image):
+    run_image = ("run", "--rm", "--network=none")
+
+    refused = subprocess.run(["docker", *run_image, built_image], capture_output=True, text=True, timeout=120)
+
+    assert refused.returncode == 2
+    for setting in ("MUFAKAT_AUTH_TOKENS=admin:hush-hush", "MUFAKAT_ALLOW_ANONYMOUS=true"):
+        assert setting.partition("=")[0] in refused.stderr
+        checked = call_docker(*run_image, "--env", setting, built_image, "mufakat", "serve", "--check")
+        assert checked == "The settings are valid.\n"
 
 
 def test_image_contains_no_build_leftovers(built_image):
