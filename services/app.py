@@ -11,7 +11,6 @@ A stopping node stops accepting clients, transfers leadership, responds to waiti
 """
 
 import asyncio
-import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
@@ -21,7 +20,6 @@ from aiohttp import web
 
 from mufakat_server.common.net.listening import listen
 from mufakat_server.common.settings.config import Settings
-from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.system.descriptors import ConnectionQuotas
 from mufakat_server.common.system.runtime import measure_loop_lag
 from mufakat_server.common.telemetry.logs import get_logger
@@ -72,13 +70,12 @@ ExtraTasks = Mapping[str, Callable[[OnFatal], Coroutine[Any, Any, None]]]
 logger = get_logger("services.app")
 
 
-def create_app(settings: Settings | None = None, environment: Environment = SYSTEM) -> web.Application:
-    """Builds a node's application for clients. If `settings` is None, they are read from `os.environ`.
+def create_app(settings: Settings, environment: Environment = SYSTEM) -> web.Application:
+    """Builds a node's application for clients.
 
     Raises:
         SettingsError: a setting, or a file that a setting names, is invalid.
     """
-    settings = settings or load_settings(os.environ)
     boot = environment.random.randbytes(8).hex()
     context = NodeContext(
         settings=settings,
