@@ -10,6 +10,7 @@ from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast,
 
 from ._arguments import seconds, several, text
 from ._caching.cached_call import CachedCall, note_write
+from ._caching.evictable import is_unknown_to_node, without_evictable
 from ._caching.filling import LEASE_SECONDS_MAX as LEASE_SECONDS_MAX
 from ._caching.filling import Filling
 from ._caching.key_templates import CallKey, KeyTemplate
@@ -18,6 +19,7 @@ from ._caching.results import ResultType, result_type_of
 from ._client_base import ClientBase
 from ._connection.subscription import Subscription
 from ._values import as_type, batches
+from .errors import Refused
 
 #: Maximum number of changes that a watcher buffers.
 WATCHED_MAX = 1_000
@@ -144,6 +146,7 @@ class Cache:
         ttl: float | None = None,
         tags: Sequence[str] = (),
         if_version: int | None = None,
+        evictable: bool | None = None,
     ) -> int:
         """Writes a value. After this call returns, no node serves the previous value.
 
@@ -152,6 +155,8 @@ class Cache:
             ttl: seconds until the value expires.
             tags: labels for deleting many values at once with `invalidate`.
             if_version: write only if the key has this version. 0 means that the key must be absent.
+            evictable: whether the value is a copy, which a full cache may evict. By default, it is one if it has
+                `ttl` or `tags`, but no `if_version`.
 
         Returns:
             The new version.
@@ -160,19 +165,25 @@ class Cache:
             VersionMismatch: the current version differs from `if_version`.
             ValueError: the value contains NaN or infinity.
         """
-        body = {"key": self._written(key), "val": value, **_option_fields(ttl, tags)}
+        body = {"key": self._written(key), "val": value, **_option_fields(ttl, tags, evictable)}
         if if_version is not None:
             body["if_version"] = if_version
-        return int((await self._ask("cache.put", body))["version"])
+        ask = self._ask if evictable is None else self._ask_with_evictable
+        return int((await ask("cache.put", body))["version"])
 
     async def put_many(
-        self, values: Mapping[str, Any], *, ttl: float | None = None, tags: Sequence[str] = ()
+        self,
+        values: Mapping[str, Any],
+        *,
+        ttl: float | None = None,
+        tags: Sequence[str] = (),
+        evictable: bool | None = None,
     ) -> None:
-        """Writes several values. Each batch of up to 1,000 values or 512 KiB is written atomically."""
-        common = _option_fields(ttl, tags)
+        """Writes several values like `put`. Each batch of up to 1,000 values or 512 KiB is written atomically."""
+        common = _option_fields(ttl, tags, evictable)
         items = ({"key": self._written(key), "val": value, **common} for key, value in values.items())
         for batch in batches(items):
-            await self._ask("cache.mput", {"items": batch})
+            await self._ask_with_evictable("cache.mput", {"items": batch})
 
     async def commit(
         self,
@@ -182,11 +193,13 @@ class Cache:
         if_versions: Mapping[str, int] | None = None,
         ttl: float | None = None,
         tags: Sequence[str] = (),
+        evictable: bool | None = None,
     ) -> int:
         """Writes `values` and deletes the keys in `delete` atomically. The limit is 1,000 keys.
 
         Args:
             if_versions: commit only if each of these keys has the given version. 0 means absent.
+            evictable: True marks the values as copies, which a full cache may evict.
 
         Returns:
             The version of all written values.
@@ -194,13 +207,13 @@ class Cache:
         Raises:
             VersionMismatch: a key has a different version than in `if_versions`.
         """
-        common = _option_fields(ttl, tags)
+        common = _option_fields(ttl, tags, evictable)
         body = {
             "items": [{"key": self._written(key), "val": value, **common} for key, value in (values or {}).items()],
             "delete": [self._name(key) for key in several(delete, "delete")],
             "if_versions": {self._name(key): version for key, version in (if_versions or {}).items()},
         }
-        return int((await self._ask("cache.commit", body))["version"])
+        return int((await self._ask_with_evictable("cache.commit", body))["version"])
 
     async def delete_many(self, keys: Iterable[str]) -> None:
         """Deletes several keys. The deletions are not atomic."""
@@ -369,8 +382,20 @@ class Cache:
         note_write(name := self._name(key))
         return name
 
-    async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
-        return await self._client.calls.ask(operation, body, changes=changes)
+    async def _ask(
+        self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None
+    ) -> dict[str, Any]:
+        return await self._client.calls.ask(operation, body, changes=changes, key=key)
+
+    async def _ask_with_evictable(self, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
+        # Both forms share a key, because a newer node may have executed the first one before a failover.
+        key = self._client.unbound_calls.new_key()
+        try:
+            return await self._ask(operation, body, key=key)
+        except Refused as error:
+            if not is_unknown_to_node(error):
+                raise
+        return await self._ask(operation, without_evictable(body), key=key)
 
 
 class _Watching:
@@ -415,10 +440,14 @@ def _lease_of(lease: float | None) -> float | None:
     return None if lease is None else seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX)
 
 
-def _option_fields(ttl: float | None, tags: Sequence[str]) -> dict[str, Any]:
+def _option_fields(ttl: float | None, tags: Sequence[str], evictable: bool | None = None) -> dict[str, Any]:
     body: dict[str, Any] = {}
     if ttl is not None:
         body["ttl"] = seconds(ttl, "ttl", above=True)
     if tags:
         body["tags"] = [text(tag, "tag") for tag in several(tags, "tags")]
+    if evictable is not None:
+        if not isinstance(evictable, bool):
+            raise TypeError(f"`evictable` must be True, False or None, not {evictable!r}.")
+        body["evictable"] = evictable
     return body

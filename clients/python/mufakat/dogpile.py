@@ -101,7 +101,7 @@ class MufakatBackend(BytesBackend):
             with suppress(Unavailable):
                 self._portal.run(self._keep(computed))
         if values:
-            self._portal.run(self._cache.put_many(values, ttl=self._ttl))
+            self._portal.run(self._cache.put_many(values, ttl=self._ttl, evictable=True))
 
     def delete(self, key: str) -> None:
         """Deletes a value."""
@@ -129,7 +129,7 @@ class MufakatBackend(BytesBackend):
         """Writes a value, unless the key was written or deleted after `version`."""
         refused = self._client.refused_values
         try:
-            await self._cache.put(name, value, ttl=self._ttl, if_version=version)
+            await self._cache.put(name, value, ttl=self._ttl, if_version=version, evictable=True)
             refused.on_stored(PREFIX + name)
         except VersionMismatch:
             pass
@@ -146,8 +146,10 @@ class MufakatBackend(BytesBackend):
 class _BriefCache(Cache):
     """A cache whose requests fail fast during an outage, because they go through the client's circuit breaker."""
 
-    async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
-        return await self._client.cache_breaker.ask(operation, body, changes=changes)
+    async def _ask(
+        self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None
+    ) -> dict[str, Any]:
+        return await self._client.cache_breaker.ask(operation, body, changes=changes, key=key)
 
 
 @dataclass(eq=False, slots=True)
@@ -243,10 +245,9 @@ class _Mutex(CacheMutex):
     async def _find_version(self, key: str) -> int:
         """Returns the key's version. If the key is absent, stores the placeholder `BEGUN` first."""
         found = await self._client.cache_breaker.ask("cache.get", {"key": key}, changes=False)
-        if not found["hit"]:
-            begun = {"key": key, "val": BEGUN, "ttl": BEGUN_SECONDS, "if_version": 0}
-            found = await self._client.cache_breaker.ask("cache.put", begun)
-        return int(found["version"])
+        if found["hit"]:
+            return int(found["version"])
+        return await _BriefCache(self._client, "").put(key, BEGUN, ttl=BEGUN_SECONDS, if_version=0, evictable=True)
 
     async def _end(self, begun: _Computing) -> None:
         """Releases the lock. A slow release continues in the background."""

@@ -196,7 +196,7 @@ class MufakatScheduler(TaskiqScheduler):
 
 
 class MufakatResultBackend(AsyncResultBackend[Returned]):
-    """Stores task results in the cache. Results must be JSON-serializable.
+    """Stores task results in the cache, whose default policy does not evict them. Results must be JSON-serializable.
 
     Args:
         addresses: node addresses, as a list or comma-separated.
@@ -225,7 +225,7 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
             check_finite(result.model_dump(include={"return_value"}))
         except NotFinite as error:
             result = result.model_copy(update={"is_err": True, "return_value": None, "error": ValueError(str(error))})
-        await self._results.put(task_id, result.model_dump(mode="json"), ttl=self._ttl)
+        await self._results.put(task_id, result.model_dump(mode="json"), ttl=self._ttl, evictable=False)
 
     async def is_result_ready(self, task_id: str) -> bool:
         """Returns True if the result of the task is stored."""
@@ -245,7 +245,7 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
     async def set_progress(self, task_id: str, progress: TaskProgress[Any]) -> None:
         """Stores the progress of a task. Raises `ValueError` if it contains NaN or infinity."""
         check_finite(progress.model_dump())
-        await self._progress.put(task_id, progress.model_dump(mode="json"), ttl=self._ttl)
+        await self._progress.put(task_id, progress.model_dump(mode="json"), ttl=self._ttl, evictable=False)
 
     async def get_progress(self, task_id: str) -> TaskProgress[Any] | None:
         """Returns the progress of a task, or None if the task has not reported any."""

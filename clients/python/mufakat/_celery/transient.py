@@ -53,7 +53,8 @@ def publish(site: sync.Client, prefix: str, name: str, message: Mapping[str, Any
     is_result = is_reply_queue(name) and not name.endswith(".pidbox")
     ttl = ttl or (RESULT_SECONDS if is_result else BROADCAST_SECONDS)
     # Keys begin with a timestamp, so that messages are read in the order of publication.
-    site.cache(prefix=_key_prefix(prefix, name)).put(f"{time_ns():016x}{token_hex(4)}", message, ttl=ttl)
+    key = f"{time_ns():016x}{token_hex(4)}"
+    site.cache(prefix=_key_prefix(prefix, name)).put(key, message, ttl=ttl, evictable=False)
 
 
 class TransientMessage:

@@ -33,8 +33,10 @@ class _BlockingCache(caches.Cache):
         super().__init__(cache._client, cache._prefix)
         self._calls = calls
 
-    async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
-        return self._calls.ask(operation, body, changes=changes)
+    async def _ask(
+        self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None
+    ) -> dict[str, Any]:
+        return self._calls.ask(operation, body, changes=changes, key=key)
 
 
 class Cache:
@@ -81,13 +83,23 @@ class Cache:
         ttl: float | None = None,
         tags: Sequence[str] = (),
         if_version: int | None = None,
+        evictable: bool | None = None,
     ) -> int:
         """Writes a value and returns its version. After this call, no node serves the previous value."""
-        return finished(self._blocking.put(key, value, ttl=ttl, tags=tags, if_version=if_version))
+        return finished(
+            self._blocking.put(key, value, ttl=ttl, tags=tags, if_version=if_version, evictable=evictable)
+        )
 
-    def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None, tags: Sequence[str] = ()) -> None:
+    def put_many(
+        self,
+        values: Mapping[str, Any],
+        *,
+        ttl: float | None = None,
+        tags: Sequence[str] = (),
+        evictable: bool | None = None,
+    ) -> None:
         """Writes several values, given as a mapping from key to value."""
-        finished(self._blocking.put_many(values, ttl=ttl, tags=tags))
+        finished(self._blocking.put_many(values, ttl=ttl, tags=tags, evictable=evictable))
 
     def commit(
         self,
@@ -97,9 +109,14 @@ class Cache:
         if_versions: Mapping[str, int] | None = None,
         ttl: float | None = None,
         tags: Sequence[str] = (),
+        evictable: bool | None = None,
     ) -> int:
         """Writes `values` and deletes the keys in `delete` atomically. Returns the version of the written values."""
-        return finished(self._blocking.commit(values, delete=delete, if_versions=if_versions, ttl=ttl, tags=tags))
+        return finished(
+            self._blocking.commit(
+                values, delete=delete, if_versions=if_versions, ttl=ttl, tags=tags, evictable=evictable
+            )
+        )
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Deletes several keys. The deletions are not atomic."""

@@ -1,0 +1,25 @@
+"""Lets writes with the field `evictable` succeed at the nodes of an older release.
+
+Omitting the field is safe. While such a node is a member, its group marks no value as a copy, so newer nodes ignore
+the field too. The group protects all these values when its upgrade is complete.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from .._connection.unsupported import UNKNOWN_FIELD
+from ..errors import Refused
+
+_UNKNOWN = re.compile(rf"{UNKNOWN_FIELD} `(items\[\d+\]\.)?evictable`")
+
+
+def is_unknown_to_node(error: Refused) -> bool:
+    return _UNKNOWN.match(error.detail) is not None
+
+
+def without_evictable(body: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the body of a put, mput or commit without the field."""
+    if "items" in body:
+        return {**body, "items": [*map(without_evictable, body["items"])]}
+    return {name: value for name, value in body.items() if name != "evictable"}
