@@ -23,8 +23,22 @@ async def test_only_an_admin_of_the_whole_cluster_changes_the_setting_and_is_aud
     assert [(await each(*SET, "K$")).split()[0] for each in (*others, admin)] == ["NOPERM", "NOPERM", "OK"]
     await eventually(lambda: site.audit_lines()[-1]["result"] == "ok")
     assert site.audit_lines()[-1]["request"]["arguments"] == [*SET[1:], "K$"]
-    assert [await others[0](*SET, value) for value in ("K$", "Egx", "")] == ["OK"] * 3
-    assert (await admin("CONFIG", "GET", SET[2]))[1] == b"$xeK"
+
+
+@pytest.mark.parametrize("user", [CLIENT, LIMITED_ADMIN], ids=["client", "admin with prefixes"])
+async def test_other_tokens_get_ok_only_for_the_value_in_force(site, admin, user):
+    other = await site.redis(user)
+
+    async def accepted():
+        replies = {value: await other(*SET, value) for value in ("", "Ex", "Egx", "K$", "K$l", "lK$x")}
+        assert {reply.split()[0] for reply in replies.values()} == {"OK", "NOPERM"}
+        return [value for value, reply in replies.items() if reply == "OK"]
+
+    assert await accepted() == ["", "Ex"]
+    await admin(*SET, "K$l")
+    assert await accepted() == ["K$l", "lK$x"]
+    assert (await admin("CONFIG", "GET", SET[2]))[1] == b"$lxeK"
+    assert (await other("CONFIG", "RESETSTAT")).startswith("NOPERM")
 
 
 async def test_a_token_with_prefixes_gets_only_the_events_of_its_keys(site, admin):

@@ -188,14 +188,14 @@ async def test_unknown_classes_and_key_misses_are_rejected(client, value, error)
     assert error in await client("CONFIG", "SET", SETTING, value)
 
 
-async def test_only_the_released_classes_are_accepted_during_an_upgrade():
+async def test_only_the_events_that_are_always_on_are_accepted_during_an_upgrade():
     async with redis_cluster(SetSubscriptions.SINCE) as redis:
         client = await redis.connect()
         context = redis.cluster.hosts["node1"]
         context.settings = replace(context.settings, leader_wait_ms=1)
 
-        assert await client("CONFIG", "SET", SETTING, "Egx") == "OK"
-        assert await client("CONFIG", "SET", SETTING, "KEA") != "OK"
+        assert await client("CONFIG", "SET", SETTING, "Ex") == "OK"
+        assert "upgrade" in await client("CONFIG", "SET", SETTING, "Egx")
         assert await client("CONFIG", "GET", SETTING) == [SETTING.encode(), b"xeKE"]
 
 

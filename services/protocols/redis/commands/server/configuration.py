@@ -23,9 +23,6 @@ from ...session import Session
 from ...table import Arguments, connection
 
 _CONFIG_SUBCOMMANDS = {b"GET": -3, b"HELP": 2, b"RESETSTAT": -2, b"SET": -4}
-#: Programs for older releases set these keyspace notifications with any role, and also during an upgrade. They must
-#: not fail, so they get `OK` even if they cannot change the setting.
-_RELEASED_FLAGS = frozenset("gxeKE")
 
 
 class Parameter(NamedTuple):
@@ -33,7 +30,8 @@ class Parameter(NamedTuple):
     get: Callable[[Session], object] | None
     #: Converts a new value, or raises `ValueError` with the reason. None makes the parameter read-only.
     parse: Callable[[str], Any] | None = None
-    #: Puts a converted value in force, and gets the words for the audit log. None ignores the value.
+    #: Puts a converted value in force, and gets the words for the audit log. None ignores the value, which is allowed
+    #: only if it cannot change any result.
     set: Callable[[Session, Any, Arguments], Awaitable[None]] | None = None
 
 
@@ -70,15 +68,14 @@ async def _set_policy(session: Session, name: str, words: Arguments) -> None:
 
 
 async def _set_key_events(session: Session, flags: str, words: Arguments) -> None:
-    call, is_released = session.call, set(flags) <= _RELEASED_FLAGS
-    # Libraries set the classes that they need at each start. That succeeds if an admin has turned them on.
-    if not _is_admin(session) and (is_released or set(flags) <= set((await call.linearizable()).store.key_events)):
+    call = session.call
+    is_in_force = flags == (await call.linearizable()).store.key_events
+    # Libraries set the value that they need at each start. Any role may do that if an admin has set the same value.
+    if is_in_force and not _is_admin(session):
         return
     with session.administering(words, "the keyspace notifications of all keys"):
-        await call.linearizable()
-        if flags and is_released:
+        if not is_in_force:
             await call.wait_for_version(SetKeyEvents.SINCE)
-        if not is_released or call.node().machine.version >= SetKeyEvents.SINCE:
             await call.replicate(SetKeyEvents(flags))
 
 
@@ -152,10 +149,8 @@ def config(session: Session, arguments: Arguments) -> Any:
             if parameter.get is not None and any(pattern.fullmatch(name.encode()) for pattern in patterns)
         }
     if subcommand == b"RESETSTAT":
-        # Older releases reply `OK` to every role, so other clients get no error.
-        if _is_admin(session):
-            with session.administering(arguments):
-                local_redis(session.call.context).statistics.reset()
+        with session.administering(arguments, "the statistics of all clients"):
+            local_redis(session.call.context).statistics.reset()
         return OK
     if subcommand == b"HELP":
         return help_of("CONFIG", _CONFIG_SUBCOMMANDS)
