@@ -60,7 +60,7 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
 def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
-    from .findings import findings_of
+    from .findings import findings_of, has_default_eviction
     from .queue.schedules import PAGE_MAX as SCHEDULES_PAGE_MAX
     from .site import NodeResponses, Site, view_of
 
@@ -71,9 +71,13 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
             # Only an admin may read the limits.
             with suppress(CommandFailed):
                 (limits,) = await site.ask_all("admin.limits")
-            return [status, elections, limits], site.groups
+            eviction: NodeResponses = {}
+            if has_default_eviction(status):
+                with suppress(CommandFailed):
+                    (eviction,) = await site.ask_all("cache.eviction")
+            return [status, elections, limits, eviction], site.groups
 
-    (status, elections, limits), groups = cluster.finish(ask())
+    (status, elections, limits, eviction), groups = cluster.finish(ask())
     queues: list[Mapping[str, Any]] = []
     schedules: list[Mapping[str, Any]] = []
     # If the queue group is unavailable, skip its checks. The other findings explain the cause.
@@ -82,6 +86,7 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
         if any(queue.get("skipped_runs_total") for queue in queues):
             listed = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX, page_max=SCHEDULES_PAGE_MAX)
             schedules = listed["schedules"]
-    found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups, limits, schedules)
+    addresses = cluster.connection_info.addresses
+    found = findings_of(status, elections, queues, addresses, groups, limits, schedules, eviction)
     ready = {member.node for member in view_of(status).replicas if member.state == "running"}
     return found, f"Nothing is wrong: {len(ready)} nodes respond and are ready."

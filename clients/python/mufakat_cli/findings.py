@@ -51,6 +51,10 @@ LONG_JOB_SECONDS = 3_600.0
 BLOCKED_SCHEDULE_SECONDS = 900.0
 #: A message of this age is reported if a delivery limit holds it back, as by `MufakatQueueLimited`.
 LIMITED_SECONDS = 600.0
+#: The cache's limits for the keys that it never evicts, and the limits that they are a share of.
+PROTECTED_SHARES = {"pinned_lines_max": "lines_max", "pinned_bytes_max": "bytes_max"}
+#: From this log version on, the cache's default policy evicts only copies.
+COPIES_LOG_VERSION = 19
 #: The log version of a new group.
 FIRST_LOG_VERSION = 1
 
@@ -100,6 +104,7 @@ def findings_of(
     groups: Collection[str],
     limits: NodeResponses = MappingProxyType({}),
     schedules: Sequence[Mapping[str, Any]] = (),
+    eviction: NodeResponses = MappingProxyType({}),
 ) -> list[Finding]:
     """Returns all problems, the most serious first.
 
@@ -110,6 +115,7 @@ def findings_of(
         groups: all Raft groups of the cluster.
         limits: the responses to `admin.limits`, if the token allows that operation.
         schedules: the rows of `queue.schedules`.
+        eviction: the responses to `cache.eviction`, if `has_default_eviction`.
     """
     view = view_of(status)
     members, responses = view.replicas, view.reports
@@ -140,6 +146,7 @@ def findings_of(
         *_redis_ports(responses),
         *_disks(responses),
         *_memory_limits(responses),
+        *_unchosen_policy(eviction),
         *_limits(limits, queues),
         *_full_queues(queues, limits),
         *_authorities(responses),
@@ -396,6 +403,24 @@ def _memory_limits(responses: Reports) -> Iterator[Finding]:
             )
 
 
+def has_default_eviction(status: NodeResponses) -> bool:
+    """Returns True if the cache is ready, and its log version has the policy `copies-lru`."""
+    known = [each.known for each in view_of(status).replicas if each.group == "cache" and each.known]
+    return any(each.ready and each.version >= COPIES_LOG_VERSION for each in known)
+
+
+def _unchosen_policy(responses: NodeResponses) -> Iterator[Finding]:
+    answers = [each for each in responses.values() if isinstance(each, dict)]
+    if any(each.get("policy") == "volatile-first" and not each.get("chosen") for each in answers):
+        yield Finding(
+            "`cache` was too full at its upgrade to protect its keys. It still has the policy `volatile-first`, "
+            "which also evicts counters, sessions and values without a TTL.",
+            "Raise its `bytes_max` and `lines_max` on the web page or with `POST /admin/limits`, and run "
+            "`mufakat cache eviction copies-lru`. If the cache holds nothing but copies, confirm the old policy with "
+            "`mufakat cache eviction volatile-first`.",
+        )
+
+
 def _limits(responses: NodeResponses, queues: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     """Yields one finding per limit, although several nodes report it."""
     high = {
@@ -411,6 +436,9 @@ def _limits(responses: NodeResponses, queues: Sequence[Mapping[str, Any]]) -> It
         if when_full in WHEN_FULL:
             what = f"`{group}` uses {limit['used']} of {limit['value']} (limit `{name}`)."
             other = "raise the limit on the web page" if "default" in limit else "see docs/reference/limits.md"
+            if name in PROTECTED_SHARES:
+                what += " These keys are never evicted."
+                other = f"raise `{PROTECTED_SHARES[name]}` on the web page"
             names = _largest(queues, name) if group == "queue" and name in TOTAL_QUEUE_LIMITS else ()
             what += "".join(f" The largest queue is `{each}`." for each in names)
             yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.", names)

@@ -45,6 +45,18 @@ def findings(
     return "\n".join(each.what for each in found)
 
 
+@pytest.mark.parametrize(
+    ("policy", "chosen", "count"),
+    [("volatile-first", False, 1), ("volatile-first", True, 0), ("copies-lru", False, 0)],
+)
+def test_only_an_old_eviction_policy_that_nobody_has_chosen_is_reported(policy, chosen, count):
+    answer = {"policy": policy, "chosen": chosen}
+
+    found = findings_of({}, {}, [], [], [], eviction={"a": answer, "b": answer, "c": AWAY})
+
+    assert ["`mufakat cache eviction copies-lru`" in each.advice for each in found] == [True] * count
+
+
 def test_unusable_token_file_is_reported():
     found = findings(b=status(token_file_problem="/tokens is empty"))
 
