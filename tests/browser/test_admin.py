@@ -62,7 +62,7 @@ def test_node_that_cannot_use_its_data_does_not_count_as_healthy(page):
 def test_eviction_policy_can_be_changed(page):
     page.goto("/#/admin?show=limits")
     cache, dialog = page.get_by_role("region", name="Cache"), page.get_by_role("dialog")
-    for policy in ("noeviction", "volatile-first"):
+    for policy in ("noeviction", "copies-lru"):
         cache.get_by_role("button", name="Change policy").click()
         dialog.get_by_role("combobox").select_option(policy)
         dialog.get_by_role("button", name="Change policy").click()

@@ -132,6 +132,20 @@ def test_edited_value_keeps_its_ttl_and_its_tags(page, site):
     assert (line["tags"], line["expires_in_s"]) == (["drinks", "cold"], None)
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("evictable", [True, False])
+def test_edit_changes_neither_a_copy_nor_a_protected_value_into_the_other(page, site, evictable):
+    cache, key = site.port("cache1"), f"evictable-{evictable}"
+    ask(cache, "/cache/put", {"key": key, "val": "green", "ttl": 3000, "evictable": evictable})
+    page.goto(f"/#/cache?key={key}")
+    page.get_by_role("button", name="Edit").click()
+    page.get_by_role("textbox", name="Value, as JSON").fill('"black"')
+    page.get_by_role("button", name=re.compile("Write if")).click()
+    expect(page.locator("pre")).to_have_text('"black"')
+
+    assert ask(cache, f"/cache/line?key={key}")[1]["evictable"] == evictable
+
+
 def test_collection_of_another_database_is_shown_but_cannot_be_edited(page, site):
     with redis.Redis("127.0.0.1", redis_ports(site)["cache1"], db=2) as client:
         client.rpush("é ".encode() + b"\xff", SCRIPT, *range(1499))

@@ -17,9 +17,10 @@ const ABOVE_LIMIT = {
 
 /** What a full cache does, by eviction policy. */
 const POLICIES = {
+  "copies-lru": "A full cache evicts only cached copies, and otherwise rejects writes. This is the default.",
   "volatile-first": "A full cache evicts plain strings. Those that Redis clients wrote without an expiry go last.",
   noeviction: "A full cache evicts nothing and rejects writes.",
-  "volatile-lru": "A full cache evicts keys with an expiry, except locks.",
+  "volatile-lru": "A full cache evicts keys with an expiry, except locks, but including sessions.",
   "allkeys-lru": "A full cache evicts any key except locks, including job queues.",
 };
 

@@ -93,6 +93,7 @@ function Extent({ collection: { $type, length, items } }) {
 function Facts({ line, at, onInvalidate }) {
   return html`<dl class="facts">
     <dt>Expires in</dt><dd>${line.expires_in_s === null ? "never" : html`<${Countdown} seconds=${line.expires_in_s} at=${at} />`}</dd>
+    ${line.evictable === undefined ? null : html`<dt>Cached copy</dt><dd>${line.evictable ? "yes, evictable" : "no"}</dd>`}
     <dt>Tags</dt><dd>${line.tags.length ? line.tags.map((tag) => html`<div key=${tag}>${onInvalidate ? html`
       <${AskFirst} name="Invalidate ${visible(tag)}" isDangerous onYes=${() => onInvalidate(tag)}>
         <p>Every value with the tag <strong><${Name} of=${tag} /></strong> is deleted on all nodes.</p><//>`
@@ -109,18 +110,21 @@ function draftOf(found, line, at) {
     text: found.hit ? stringify(found.val, 2) : "",
     tags: (line.tags ?? []).join("\n"),
     ttl,
+    /** A conditional write is no copy unless it says so. Older nodes reject the field, and do not report it. */
+    evictable: line.evictable || undefined,
     /** The value keeps its original expiry time unless the user changes the TTL. */
     kept: { ttl, endsAt: left === null ? null : at + left * 1000 },
   };
 }
 
-function writtenOf({ version, text, tags, ttl, kept }) {
+function writtenOf({ version, text, tags, ttl, evictable, kept }) {
   const seconds = ttl === kept.ttl && ttl ? Math.max(0.001, (kept.endsAt - performance.now()) / 1000) : Number(ttl);
   return {
     val: parseWritten(text),
     if_version: version,
     tags: tags.split("\n").filter((tag) => tag),
     ttl: ttl === "" ? undefined : seconds,
+    evictable,
   };
 }
 
