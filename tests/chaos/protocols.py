@@ -77,7 +77,7 @@ class Library:
         await asyncio.gather(*(message.ack() for message in messages))
 
     async def put(self, key: str, value: str) -> None:
-        await self._client.cache().put(key, value)
+        await self._client.cache().put(key, value, evictable=True)
 
     async def get(self, key: str) -> Any:
         return await self._client.cache().get(key)
@@ -176,7 +176,7 @@ class Http:
             await self._poster.change("/queue/ack_batch", messages=receipts)
 
     async def put(self, key: str, value: str) -> None:
-        answer = await self._poster.change("/cache/put", key=key, val=value)
+        answer = await self._poster.change("/cache/put", key=key, val=value, ttl=3_600)
         assert answer["ok"], answer
 
     async def get(self, key: str) -> Any:
@@ -229,7 +229,8 @@ class Sqs:
 
 
 class Redis:
-    """Its queue is a stream in the cache, which must survive the evictions."""
+    """Its queue is a stream in the cache, which must survive the evictions. It has no `put`, because the cache
+    evicts nothing that a Redis client has written."""
 
     queue = "stream"
     #: Redis locks have no tokens, so the holds are numbered in the order of their replies.
@@ -285,11 +286,6 @@ class Redis:
                 for _, fields in entries:
                     consume(fields["payload"])
                 await client.xdel(self.queue, *(id for id, _ in entries))
-
-    async def put(self, key: str, value: str) -> None:
-        async with self._connected() as client:
-            # Without an expiry, the value would be evicted only after those of the other protocols.
-            await client.set(key, value, ex=3_600)
 
     async def get(self, key: str) -> Any:
         async with self._connected() as client:

@@ -53,7 +53,7 @@ PROGRAMS: Programs = (
     ("receive", "receive", 0.1),
     ("increment", "increment", 0.1),
     *[("get", "read", 0.05)] * 2,
-    ("put", "fill", 0.05),
+    ("put", "fill", 0.033),
 )
 
 
