@@ -148,7 +148,7 @@ _QUEUE = (
 _CACHE = (
     FixedLimit(
         "pinned_lines_max", lambda machine: machine.store.protected_quota("lines_max"), "rejects",
-        "Keys that the eviction policy protects: half of `lines_max`, or 7/8 unless the policy is `volatile-first`.",
+        "Keys that the eviction policy protects: 7/8 of `lines_max`, or half under the policy `volatile-first`.",
         lambda machine: machine.store.protected_usage()[0],
     ),
     FixedLimit(
