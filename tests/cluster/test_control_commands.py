@@ -93,4 +93,4 @@ def test_heal_does_not_wait_for_a_frozen_node(secured):
     with frozen(cluster, "node3"):
         done = wait_printed("There is no partition on node1, node2.", "heal", admin)
 
-    assert 0 == done.exit_code and "node3 does not respond" in done.stderr
+    assert 4 == done.exit_code and "node3: The node does not respond" in done.stderr

@@ -175,13 +175,14 @@ def test_a_partial_failure_tells_which_nodes_are_cut_off(site):
     assert (False, ["a"]) == (told["ok"], [*told["partitions"]])
 
 
-def test_heal_skips_older_nodes_and_reports_those_that_do_not_respond(site):
+def test_heal_skips_older_nodes_and_fails_for_those_that_do_not_respond(site):
     site.status = {"a": CUT, "b": status(), "c": AWAY, "d": ARMED}
 
     done = run("heal --json")
 
-    assert {"ok": True, "healed": ["a", "d"], "unreachable": ["c"]} == json.loads(done.stdout)
-    assert 0 == done.exit_code and done.stderr.startswith("Warning: c does not respond.")
+    assert {"ok": False, "healed": ["a", "d"], "unreachable": ["c"]}.items() <= json.loads(done.stdout).items()
+    assert 4 == done.exit_code and done.stderr.startswith("c: The node does not respond.")
+    assert 0 == run("heal a b d").exit_code
 
 
 def test_heal_calls_a_delay_a_delay(site):

@@ -6,7 +6,7 @@ import click
 
 from ..connection import Cluster, with_cluster_and_json
 from ..errors import NoCluster
-from ..output import print_json, visible, warn
+from ..output import print_json, visible
 from ..site import Site
 from .nodes import check_known, raise_failures
 
@@ -17,8 +17,8 @@ from .nodes import check_known, raise_failures
 def command(cluster: Cluster, node_ids: tuple[str, ...]) -> None:
     """End the partition or the delay of each NODE, or of all nodes. This needs no majority.
 
-    A node that does not respond is an error only if you name it. If authentication is on, this requires the role
-    `admin`.
+    If a node does not respond, the others are healed, and the exit code is 4. If authentication is on, this requires
+    the role `admin`.
     """
     cluster.finish(_heal(cluster, [*dict.fromkeys(node_ids)]))
 
@@ -42,11 +42,8 @@ async def _heal(cluster: Cluster, named: Sequence[str]) -> None:
         if responding and not healed and not failed:
             click.echo(visible(f"There is no partition on {', '.join(responding)}."))
     for node in unreachable:
-        problem = f"{view.away[node]}. If it has a partition, that ends by itself or with a restart."
-        if named:
-            failed[node] = NoCluster(f"The node {problem}")
-        else:
-            warn(f"{node} {problem}")
+        remedy = "If it has a partition, that ends by itself or with a restart. To heal only other nodes, name them."
+        failed[node] = NoCluster(f"The node {view.away[node]}. {remedy}")
     if failed:
         raise_failures(failed, document)
     if cluster.is_json:
