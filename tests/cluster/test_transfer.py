@@ -28,6 +28,9 @@ class Nodes:
         port = redis_port(self.cluster.surroundings.home.cluster(), self.cluster.backend.topology.node(node))
         return redis.Redis(port=port, db=database)
 
+    def policy(self):
+        return ask(self.cluster.port("node1"), "/cache/eviction")[1]["policy"]
+
     def set_limits(self, **limits):
         assert ask(self.cluster.port("node1"), "/admin/limits", {"group": "cache", "limits": limits})[0] == 200
 
@@ -45,7 +48,7 @@ def nodes(cluster):
     found = Nodes(cluster)
     found.set_limits(lines_max=None, bytes_max=None)
     found.client().flushall()
-    found.client().config_set("maxmemory-policy", "noeviction")
+    assert ask(cluster.port("node1"), "/cache/set_eviction", {"policy": "copies-lru"})[0] == 200
     return found
 
 
@@ -140,6 +143,29 @@ def test_data_that_does_not_fit_is_written_only_with_the_proposed_settings(nodes
     settings = nodes.client().config_get("maxmemory*")
     assert (settings["maxmemory"], settings["maxmemory-policy"]) == (str(64 << 20), "noeviction")
     assert nodes.client().dbsize() == 1000
+
+
+def test_import_into_a_cache_full_of_copies_keeps_the_default_policy_and_all_other_data(nodes, source):
+    source.mset({f"key:{number}": 1 for number in range(80)})
+    nodes.set_limits(lines_max=100)
+    items = [{"key": "only here", "val": 1}, *({"key": f"copy:{n}", "val": 1, "ttl": 600} for n in range(99))]
+    assert ask(nodes.cluster.port("node1"), "/cache/mput", {"items": items})[0] == 200
+
+    imported = nodes.run("import", source.url)
+    configured = nodes.run("import", source.url, "--configure")
+
+    assert (imported.exit_code, configured.exit_code) == (0, 0), imported.output + configured.output
+    assert imported.output.endswith("All are equal.\n") and "policy stays" not in imported.output
+    assert (len(nodes.client().keys("key:*")), nodes.client().exists("only here")) == (80, 1)
+    assert nodes.policy() == "copies-lru"
+
+
+def test_configure_protects_the_keys_of_a_source_that_evicts_none(nodes, source):
+    source.set("key", 1)
+    nodes.client().config_set("maxmemory-policy", "allkeys-lru")
+
+    assert nodes.run("import", source.url, "--configure").exit_code == 0
+    assert nodes.policy() == "noeviction"
 
 
 def test_second_run_copies_only_what_is_missing_and_overwrites_only_on_request(nodes, source):
