@@ -63,7 +63,7 @@ async def gives_back(ask: Asking) -> None:
     await ask("POST /queue/ack", msg_id=one["msg_id"])
     await ask("POST /queue/push", queue="back", payload=1)
     one = await ask("POST /queue/deq", queue="back")
-    await ask("POST /queue/nack", msg_id=one["msg_id"], delay=1000)
+    await ask("POST /queue/nack", msg_id=one["msg_id"], receipt=one["receipt"], delay=1000)
 
 
 async def acknowledges_many(ask: Asking) -> None:

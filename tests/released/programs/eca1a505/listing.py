@@ -19,7 +19,7 @@ async def sorts(ask: Asking) -> None:
     for queue, payload in (("failing", 1), ("large", "x" * 2_000), ("slow", 1)):
         await ask("POST /queue/push", queue=queue, payload=payload)
     failed = await ask("POST /queue/deq", queue="failing", visibility=HOUR)
-    await ask("POST /queue/reject", msg_id=failed["msg_id"])
+    await ask("POST /queue/reject", msg_id=failed["msg_id"], receipt=failed["receipt"])
     await ask("POST /queue/deq", queue="slow", visibility=HOUR)
     for order in ("running", "bytes", "dead_letters"):
         async with ask.session.get("/queue/list", params={"sort": order}) as response:
