@@ -106,8 +106,8 @@ class LocalBackend(Backend):
     def _joins(self, node: Node) -> bool:
         """Returns True if the node must join its groups instead of bootstrapping them.
 
-        A node joins if it was added later, or if its disk is empty while its peers have data. Without the second
-        rule, two of three nodes could lose their disks and bootstrap an empty group, ignoring the third node's data.
+        A node joins if it was added later, or if its disk is empty while its peers have data. The second rule
+        protects that data also with MUFAKAT_BOOTSTRAP=majority, and if only added nodes have it.
         """
         if node.id in self.topology.added:
             return True
