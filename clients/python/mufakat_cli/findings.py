@@ -6,6 +6,7 @@ understandable without knowledge of Raft.
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 from shlex import quote
 from types import MappingProxyType
 from typing import Any, TypeVar
@@ -45,6 +46,8 @@ OLDER_REJECTING_LIMITS = {
 TOTAL_QUEUE_LIMITS = ("disk_bytes_max", "memory_bytes_max", "bytes_max", "memory_room_bytes")
 #: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
+#: Dead letters that use more than this share of their space are reported, as by `MufakatDeadLettersFull`.
+DEAD_LETTERS_SHARE = 0.5
 #: A delivery of this age is reported. The alert `MufakatJobRunsLong` has the same threshold.
 LONG_JOB_SECONDS = 3_600.0
 #: A schedule that skips runs is reported if a message of its queue is this old, as by `MufakatScheduleBlocked`.
@@ -149,6 +152,7 @@ def findings_of(
         *_unchosen_policy(eviction),
         *_limits(limits, queues),
         *_full_queues(queues, limits),
+        *_full_of_dead_letters(queues),
         *_authorities(responses),
         *_certificates(responses),
         *_single_voter(members),
@@ -629,8 +633,28 @@ def _hung_job_advice(queue: str) -> str:
     return f"If the job hangs, restart its worker: `mufakat queue peek {quote(queue)} --state in_flight` names it."
 
 
+def _full_of_dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
+    for queue in filter(_is_filling_with_dead_letters, queues):
+        name, share = queue["queue"], queue["dead_fullness"]
+        effect = "so it refuses sends" if share > 1 else "and it refuses sends above 100%"
+        what = f"The dead letters of the queue `{name}` use {share:.0%} of their space, {effect}."
+        names, remedies = [name], []
+        if queue["dead"]:
+            remedies += f"redrive {quote(name)}", f"purge {quote(name)} --state dead"
+        if queue["dead_elsewhere"]:
+            names.append(other := queue["settings"]["dead_letter_queue"])
+            remedies += f"move {quote(other)}", f"purge {quote(other)}"
+        commands = " or ".join(f"`mufakat queue {each}`" for each in remedies)
+        yield Finding(what, f"Fix the consumer. Then requeue or remove them: {commands}.", tuple(names))
+
+
+def _is_filling_with_dead_letters(queue: Mapping[str, Any]) -> bool:
+    # Older releases do not report this field.
+    return bool(queue.get("dead_fullness", 0) > DEAD_LETTERS_SHARE)
+
+
 def _dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
-    for queue in queues:
+    for queue in filterfalse(_is_filling_with_dead_letters, queues):
         if queue["dead"] >= DEAD_LETTERS_MANY:
             name = queue["queue"]
             what = f"The queue `{name}` has {queue['dead']} dead letters (messages that are no longer retried)."

@@ -31,6 +31,7 @@ def findings(
     ready: int = 6,
     holds: int = 79,
     dead_elsewhere: int = 0,
+    dead_fullness: float = 0.5,
     addresses: tuple[str, ...] = LOCAL,
     groups: tuple[str, ...] = ("lock",),
     **nodes: dict[str, Any] | str,
@@ -39,7 +40,7 @@ def findings(
     answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
     queue = {"queue": "jobs", "dead": dead, "ready": ready, "in_flight": 1, "delayed": 0, "bytes": 300}
     queue["settings"] = {"max_messages": 10, "max_bytes": 1_000, "dead_letter_queue": "failed"}
-    queue["dead_elsewhere"] = dead_elsewhere
+    queue |= {"dead_elsewhere": dead_elsewhere, "dead_fullness": dead_fullness}
     limits = {"a": {"groups": {"lock": {"holds_max": {"used": holds, "value": 100}}}}, "b": AWAY}
     found = findings_of(answers, elected or {"a": elections()}, [queue], addresses, groups, limits)
     return "\n".join(each.what for each in found)
@@ -167,6 +168,8 @@ WIPED["groups"]["lock"]["last_index"] = 0
         ({"holds": 80}, "`lock` uses 80 of 100 (limit `holds_max`)."),
         ({"dead_elsewhere": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters in `failed`"),
         ({"dead": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters"),
+        ({"dead": 1, "dead_fullness": 0.6}, "`jobs` use 60% of their space, and it refuses sends above 100%."),
+        ({"dead_elsewhere": 1, "dead_fullness": 1.2}, "`jobs` use 120% of their space, so it refuses sends."),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
