@@ -137,3 +137,13 @@ def test_delete_command_shows_its_progress_and_the_schedules(cli, two_dead, monk
     assert (result.exit_code, result.stdout) == (0, "1502\n")
     assert "1,502 of 1,502 messages" in result.stderr
     assert f"will recreate `{two_dead.name}`: refill." in result.stderr
+
+
+def test_unset_limit_is_shown_and_accepted(cli, two_dead):
+    two_dead.configure(max_dead=5, max_dead_bytes=5_000)
+
+    two_dead.configure(max_dead="default")
+    assert cli("queue", "set", two_dead.name, "max_dead_bytes=default").exit_code == 0
+
+    shown = [" ".join(line.split()) for line in cli("queue", "stats", two_dead.name).stdout.splitlines()]
+    assert {"max_dead no limit", "max_dead_bytes no limit", "retry_delay default backoff"} <= {*shown}

@@ -137,6 +137,8 @@ class Administering:
         """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`.
 
         A lower TTL or dead-letter limit also applies to existing messages. A warning in the log counts them.
+        None changes nothing. `"default"` unsets `max_bytes`, `max_dead`, `max_dead_bytes`, `dead_ttl`, `retry_delay`
+        or `retry_delay_max`.
 
         `concurrency`, `per_second` and `burst` limit the deliveries to all workers together. `group_concurrency`,
         `group_per_second` and `group_burst` do so for each message group. `paused=False` also ends a hold.

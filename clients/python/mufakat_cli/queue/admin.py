@@ -37,6 +37,9 @@ def set_command(
     `concurrency`, `per_second` and `burst` limit the deliveries of the queue. `group_concurrency`, `group_per_second`
     and `group_burst` limit those of each message group. A rate is a number, or has a unit: 5/s, 100/m, 2/h, 1/d.
 
+    The value `default` unsets `max_bytes`, `max_dead`, `max_dead_bytes`, `dead_ttl`, `retry_delay` or
+    `retry_delay_max`.
+
     In a terminal, asks first if a lower TTL or dead-letter limit affects existing messages. `dry_run=true` only
     counts these messages.
     """

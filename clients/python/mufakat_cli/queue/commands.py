@@ -476,6 +476,10 @@ def list_command(cluster: Cluster, limit: int | None, **filters: Any) -> None:
     print_pages(cluster, cluster.pages("queue.list", "queues", limit, **filters), "queues", cells_of)
 
 
+#: What applies while one of these settings is unset.
+_UNSET = {"retry_delay": "default backoff", **dict.fromkeys(("max_dead", "max_dead_bytes", "dead_ttl"), "no limit")}
+
+
 @command.command("stats")
 @click.argument("queue")
 @with_cluster_and_json
@@ -492,9 +496,14 @@ def stats_command(cluster: Cluster, queue: str) -> None:
         rows = [(name.replace("_", " "), NONE if value is None else value) for name, value in text.items()]
         print_table(("MESSAGES", ""), rows)
         click.echo()
-        print_table(("SETTING", ""), [(name, _setting(name, value)) for name, value in response["settings"].items()])
+        settings = response["settings"].items()
+        print_table(("SETTING", ""), [(name, _queue_setting(name, value)) for name, value in settings])
 
     cluster.print_response(response, show)
+
+
+def _queue_setting(name: str, value: Any) -> str:
+    return _UNSET[name] if value is None and name in _UNSET else _setting(name, value)
 
 
 def _setting(name: str, value: Any) -> str:
