@@ -361,9 +361,9 @@ class Settings:
     )
     cache_initial_eviction: str = _setting(
         "",
-        "What a full cache evicts: volatile-first, noeviction, volatile-lru or allkeys-lru. It applies only if the "
-        "cluster's policy was never set.",
-        parse_choice("volatile-first", "noeviction", "volatile-lru", "allkeys-lru"),
+        "What a full cache evicts: copies-lru (the default), noeviction, volatile-first, volatile-lru or "
+        "allkeys-lru. It applies only if the cluster's policy was never set.",
+        parse_choice("copies-lru", "volatile-first", "noeviction", "volatile-lru", "allkeys-lru"),
     )
     cache_lines_max: int = _setting(
         100_000,

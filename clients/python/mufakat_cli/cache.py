@@ -62,6 +62,11 @@ def get_command(cluster: Cluster, key: str, db: int | None) -> None:
 @click.option(
     "--if-version", type=click.IntRange(0), metavar="VERSION", help="Only at this version; 0: only if KEY is missing."
 )
+@click.option(
+    "--evictable/--no-evictable",
+    default=None,
+    help="Whether VALUE is a copy, which a full cache evicts. Default: with --ttl or --tag, and no --if-version.",
+)
 @with_cluster_and_json
 def put_command(
     cluster: Cluster,
@@ -73,9 +78,12 @@ def put_command(
     if_version: int | None,
     *,
     is_text: bool,
+    evictable: bool | None,
 ) -> None:
     name, given = name_in(db, key), value_of(value, is_text=is_text)
-    response = cluster.ask("cache.put", key=name, val=given, ttl=ttl, tags=tags or None, if_version=if_version)
+    response = cluster.ask(
+        "cache.put", key=name, val=given, ttl=ttl, tags=tags or None, if_version=if_version, evictable=evictable
+    )
     cluster.print_response(response, lambda: click.echo(response["version"]))
 
 
@@ -123,19 +131,20 @@ def incr_command(
     "policy",
     required=False,
     metavar="[POLICY]",
-    type=click.Choice(["volatile-first", "noeviction", "volatile-lru", "allkeys-lru"]),
+    type=click.Choice(["copies-lru", "volatile-first", "noeviction", "volatile-lru", "allkeys-lru"]),
 )
 @with_cluster_and_json
 def eviction_command(cluster: Cluster, policy: str | None) -> None:
     """Print what a full cache evicts, or set this POLICY for the whole cluster.
 
-    No policy evicts a string that was last written with NX and an expiry. Other Redis locks may be evicted.
+    The last three policies also evict sessions and counters. They are for a cluster that holds nothing but copies.
 
     \b
-    volatile-first  plain strings; last those that Redis clients wrote without an expiry
+    copies-lru      only copies (see `put --help`), and nothing that Redis clients wrote; the default
     noeviction      nothing; a write that does not fit is rejected
-    volatile-lru    keys with an expiry
-    allkeys-lru     all keys
+    volatile-first  plain strings; last those that Redis clients wrote without an expiry
+    volatile-lru    keys with an expiry, except locks
+    allkeys-lru     all keys, except locks
     """
     response = cluster.ask("cache.set_eviction", policy=policy) if policy else cluster.read("cache.eviction")
     cluster.print_response(response, lambda: click.echo(response["policy"]))

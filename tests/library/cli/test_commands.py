@@ -189,6 +189,14 @@ SESSIONS = {
         queue purge K --yes         -> 1
         queue stats K               -> (?s).*oldest age s +-\n.*
     """,
+    "a value with a TTL is a copy, unless an option says otherwise": r"""
+        cache put K 1 --ttl 60      -> \d+
+        cache line K --json         -> (?s).*"evictable": true.*
+        cache put K 1 --ttl 60 --no-evictable -> \d+
+        cache line K --json         -> (?s).*"evictable": false.*
+        cache put K 1 --evictable   -> \d+
+        cache line K --json         -> (?s).*"evictable": true.*
+    """,
     "a cache line is shown with its holders": r"""
         cache put K hello --tag greetings -> \d+
         cache line K                -> (?s).*node1.*greetings

@@ -21,7 +21,7 @@ from ..errors import CommandFailed
 from .sender import RequestFailed, Sender
 
 #: With the benchmark's keys, the cache may use this share of each limit at the start, and during the run. Both are
-#: below 7/8, where the policy `noeviction` begins to reject writes.
+#: below 7/8, where the cache begins to reject the values that it cannot evict.
 START_SHARE_MAX = 0.75
 RUN_SHARE_MAX = 0.85
 #: Bytes that each cache entry needs in addition to its key and value, rounded up.
