@@ -1,6 +1,6 @@
 """Lists the intentional differences from earlier releases, and the public names that no program can use.
 
-Keep both lists short.
+Keep the lists short.
 """
 
 from tests.released import since
@@ -13,13 +13,25 @@ _HELP_ONLY = "The help now shows the default that nodes use. With only a maximum
 _FOLLOWS = "An unset `max_bytes` now follows the disk limit of the group, which is higher."
 _CUT = "A pipe got the first rows of a list, with no sign of the others. It now gets all, and a terminal as before."
 _PUBLIC = "Everyone knew the default secret of the Compose files. The nodes now generate one."
+_KEPT = "Default limits dropped dead letters. These limits are now unset."
+_BACKOFF = "A short failure used up all deliveries. An unset `retry_delay` now means the default backoff."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
 #: Maps a difference, or a prefix of it as the test prints it, to the reason why the change is acceptable.
 CORRECTED: dict[str, str] = {
-    "fc3f489.requests: GET /queue/peek queue state: .answer.messages[0].expires_in_s was null": (
-        "Dead letters lay there for ever and filled the disk. They go after `dead_ttl`, and say when."
+    **{
+        f'a6f0564.queues: GET /queue/peek queue state: .answer.messages[{number}].expires_in_s was "(number)"': _KEPT
+        for number in range(3)
+    },
+    **dict.fromkeys(
+        (
+            "a6f0564.queues: POST /queue/reject msg_id: ",
+            "a6f0564.again: POST /queue/extend msg_id visibility Idempotency-Key: ",
+            *(f"a6f0564.again: POST /queue/{name} msg_id Idempotency-Key: " for name in ("nack", "reject")),
+            *(f"8ce8e026.deadlines: POST /queue/{name} msg_id " for name in ("nack", "extend", "reject")),
+        ),
+        "A late request without a receipt affected the delivery of the next consumer.",
     ),
     **{
         f"{program}: POST /cache/put key val: {difference}": _LARGER
@@ -92,6 +104,21 @@ CORRECTED: dict[str, str] = {
     f"a6f0564: .docker-compose.combined.yml{_BASE_IMAGE}": _BASE,
     f"a6f0564: .docker-compose.host.yml{_BASE_IMAGE}": _BASE,
     f"a6f0564: .docker-compose.yml{_BASE_IMAGE}": _BASE,
+}
+
+#: Like `CORRECTED`, for the end of a difference in any program. Most programs read the settings of some queue.
+CORRECTED_SETTINGS: dict[str, str] = {
+    **{
+        f".settings.{name} was {before}, and is null": reason
+        for name, default, reason in (
+            ("max_dead", 100_000, _KEPT),
+            ("max_dead_bytes", 64 << 20, _KEPT),
+            ("dead_ttl", 14 * 86_400.0, _KEPT),
+            ("retry_delay", 0.0, _BACKOFF),
+        )
+        for before in (default, '"(number)"')
+    },
+    ".settings.retry_delay_max was 3600.0, and is 300.0": _BACKOFF,
 }
 
 _OWN = "The library calls it itself."

@@ -21,7 +21,7 @@ from mufakat_server.services.protocols.http.openapi.document import document
 from tests import released
 from tests.cluster.tools import free_port_offset
 from tests.released.programs import lists
-from tests.released.programs.corrected import CORRECTED, UNUSED
+from tests.released.programs.corrected import CORRECTED, CORRECTED_SETTINGS, UNUSED
 from tests.released.programs.forked import Forked
 from tests.released.programs.playing import (
     FOLDER,
@@ -73,7 +73,7 @@ def compare(program: ModuleType, told: list[Line]) -> None:
     for (what, value), (did, present) in zip_longest(then, now, fillvalue=("nothing", None)):
         assert what == did, "the program is another one; record it again"
         found += [f"{name_of(program)}: {what}: {difference}" for difference in differences(value, present)]
-    check(found, corrected(name_of(program)))
+    check([each for each in found if not each.endswith(tuple(CORRECTED_SETTINGS))], corrected(name_of(program)))
 
 
 @pytest.mark.long
