@@ -41,7 +41,7 @@ from celery import Celery
 import mufakat.celery, mufakat.sync
 
 app = Celery(broker={broker!r})
-app.conf.update(task_acks_late=True, worker_prefetch_multiplier=1, task_default_queue="jobs")
+app.conf.update(task_default_queue="jobs")
 
 def work(task_id, customer):
     began = time.monotonic()

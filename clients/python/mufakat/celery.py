@@ -8,8 +8,11 @@ Importing this module registers `mufakat://` with kombu, Celery's messaging libr
 cluster. The bindings of exchanges are shared by all programs. *Transient* messages (broadcasts, replies and results)
 do not use queues, and are stored in the cluster's cache instead.
 
-Tasks wait in the cluster, not in a worker. A task with an `eta` is delivered when it is due, and a worker never
-holds more messages than Celery's prefetch limit. The header `mufakat_group` sets the message group of a task.
+Tasks wait in the cluster, not in a worker. A task with an `eta` is delivered when it is due, and by default a worker
+holds only the tasks that it runs. The header `mufakat_group` sets the message group of a task.
+
+A task stays in its queue until it ends. If its worker crashes, it becomes a dead letter. With `task_acks_late`, it is
+redelivered instead.
 """
 
 from __future__ import annotations
@@ -50,7 +53,7 @@ TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
 if find_spec("celery") is not None:
     import_module("._celery.worker_step", __package__)
 
-#: Default of `visibility_timeout`: the time after which the tasks of a dead worker are redelivered.
+#: Default of `visibility_timeout`: the time after which a dead worker loses its tasks.
 VISIBILITY_SECONDS = 30.0
 #: The longest delay and TTL that the cluster accepts. Beyond that, the Celery worker enforces `eta` and expiry.
 TASK_SECONDS_MAX = 366 * 86_400.0
@@ -81,6 +84,7 @@ class QoS(virtual.QoS):
     def restore_unacked_once(self, stderr: Any = None) -> None:
         """kombu calls this when a channel is closed, or at process exit if the channel is still open."""
         self.channel.stop_fetching()
+        self.channel.on_closing()
         super().restore_unacked_once(stderr)
 
 
@@ -101,6 +105,8 @@ class Channel(RoutingChannel):
         self._unsubscribing: Future[None] | None = None
         #: The tags of the unacknowledged messages that the subscription does not count, because it did not get them.
         self._others: set[str] = set()
+        #: Called before the unacknowledged messages are requeued.
+        self.on_closing: Callable[[], None] = lambda: None
 
     @cached_property
     def _settler(self) -> Settler:
@@ -200,7 +206,7 @@ class Channel(RoutingChannel):
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """Requeues the message, or moves it to the dead letters."""
         why = self._failures.pop(delivery_tag, None)
-        self._end(delivery_tag, lambda taken: taken.nack(reason=why) if requeue else taken.reject(reason=why))
+        self._end(delivery_tag, lambda taken: _requeue(taken, why) if requeue else taken.reject(reason=why))
         # Remove it from kombu's unacknowledged messages, so that it is not requeued again on close.
         self.qos.ack(delivery_tag)
 
@@ -211,9 +217,18 @@ class Channel(RoutingChannel):
 
     def settle(self, delivery_tag: str, end: Callable[[Message[Any]], Coroutine[Any, Any, object]]) -> None:
         """Settles a message of a queue with `end`, instead of a later ack or reject. Ignores a broadcast."""
+        if (message := self.queued(delivery_tag)) is not None:
+            self._end(delivery_tag, lambda _: end(message))
+
+    def queued(self, delivery_tag: str) -> Message[Any] | None:
+        """Returns the unsettled message of a queue. Returns None for a broadcast."""
         taken = self._transport.taken.get(delivery_tag)
-        if isinstance(taken, Message):
-            self._end(delivery_tag, lambda _: end(taken))
+        return taken if isinstance(taken, Message) else None
+
+    def call_soon(self, function: Callable[[], None]) -> None:
+        """Makes `drain_events` call the function instead of delivering a message. Any thread may call this."""
+        self._transport.calls.append(function)
+        self._transport.wake()
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Requeues all unacknowledged messages. Their next delivery has the flag `redelivered`."""
@@ -229,7 +244,8 @@ class Channel(RoutingChannel):
 
     def _end(self, tag: str, end: End) -> None:
         ending = self._begin_end(tag, end)
-        if ending is not None and not self._transport.is_in_loop:
+        # After `close`, nothing else would wait for the request before the process exits.
+        if ending is not None and (self.closed or not self._transport.is_in_loop):
             wait({ending}, END_SECONDS)
 
     def _begin_end(self, tag: str, end: End) -> Future[None] | None:
@@ -324,6 +340,8 @@ class Transport(virtual.Transport):
         self._mailboxes: dict[tuple[str, str | None], Mailbox] = {}
         self._listening: dict[str, Future[None]] = {}
         self._transients: SimpleQueue[TransientMessage] = SimpleQueue()
+        #: The functions of `Channel.call_soon`.
+        self.calls: deque[Callable[[], None]] = deque()
         self._waker: Waker | None = None
         #: The event loop of the Celery worker, if there is one.
         self._loop: Any = None
@@ -426,6 +444,9 @@ class Transport(virtual.Transport):
         return raw
 
     def _has_delivered(self) -> bool:
+        if self.calls:
+            self.calls.popleft()()
+            return True
         for listening in self._listening.values():
             if listening.done():
                 listening.result()
@@ -478,6 +499,11 @@ class Transport(virtual.Transport):
         if source not in self._mailboxes:
             self._mailboxes[source] = Mailbox(client, self.prefix, *source)
         return self._mailboxes[source]
+
+
+async def _requeue(taken: Taken, reason: str | None) -> None:
+    """Celery and kombu expect no backoff, which a nack without a delay would have."""
+    await (taken.nack(0, reason=reason) if isinstance(taken, Message) else taken.nack())
 
 
 async def _reach(client: mufakat.Client) -> None:

@@ -1,4 +1,4 @@
-"""The Celery application of the rolling restart test, configured as in docs/clients/python-frameworks.md."""
+"""The Celery application of the rolling restart test. Its tasks run again after a crash."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""Tests real Celery workers on a cluster. A started task is completed even if its worker fails."""
+"""Tests real Celery workers with `task_acks_late`. A started task is completed even if its worker fails."""
 
 import os
 import re
@@ -64,12 +64,13 @@ def shared_app(nodes: str, shared: Path) -> Iterator[Celery]:
 
 def write_tasks(folder: Path, nodes: str, visibility: float) -> None:
     settings = (
+        "app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)\n"
         f"app.conf.task_default_queue = {folder.name!r}\n"
         # Celery waits this long before it reports a killed pool process. The default is 10 s.
         "app.conf.worker_lost_wait = 0.1\n"
         f"app.conf.broker_transport_options = {{'visibility_timeout': {visibility}}}\n"
     )
-    text = program("celery", nodes, **{"app.conf.task_acks_late": settings + "app.conf.task_acks_late"})
+    text = program("celery", nodes, **{"\n@app.task": settings + "\n@app.task"})
     (folder / "tasks.py").write_text(text.replace("\n\nif __name__", HOLD + "\n\nif __name__"))
 
 
@@ -88,8 +89,11 @@ def wait_begun(folder: Path, name: str) -> int:
     return int(process)
 
 
-def test_celery_example_in_the_docs_works(shared):
-    assert "3\n" == run(shared, "tasks.py")
+def test_celery_example_in_the_docs_works(nodes, tmp_path):
+    (tmp_path / "tasks.py").write_text(program("celery", nodes))
+
+    with worker(tmp_path, "example"):
+        assert "3\n" == run(tmp_path, "tasks.py")
 
 
 def test_task_that_raises_becomes_a_dead_letter_with_the_documented_setting(app, nodes, tmp_path):
@@ -196,7 +200,7 @@ def test_sender_of_an_unknown_task_gets_not_registered_at_once(app, nodes, tmp_p
 @pytest.mark.parametrize("options", [(), ("--autoscale", "1,1")])
 def test_prefork_worker_starts_no_task_after_sigterm(app, nodes, tmp_path, options):
     write_tasks(tmp_path, nodes, 3_600)
-    with worker(tmp_path, "one", *options) as one, sync.connect(nodes) as mk:
+    with worker(tmp_path, "one", "--prefetch-multiplier=3", *options) as one, sync.connect(nodes) as mk:
         for name in "abc":
             app.send_task("tasks.hold", (name,))
         wait_begun(tmp_path, "a")

@@ -28,7 +28,7 @@ from celery import Celery
 import mufakat.celery, mufakat.sync
 
 app = Celery(broker={broker!r})
-app.conf.update(task_acks_late=True, worker_prefetch_multiplier=1, task_default_queue={queue!r})
+app.conf.update(task_default_queue={queue!r})
 mk = mufakat.sync.connect({node!r})
 
 @app.task(name="note", bind=True)

@@ -102,7 +102,7 @@ def _on_failure(request: Any, failure: Any, *arguments: Any, **options: Any) -> 
 def _on_success(request: Any, result: Any, **options: Any) -> Any:
     """The pools `threads` and `solo` pass a `sys.exit` here, where Celery would never settle the message."""
     if hasattr(result, "exception"):
-        return _on_failure(request, result)
+        return request.on_failure(result)
     return type(request).on_success(request, result, **options)
 
 

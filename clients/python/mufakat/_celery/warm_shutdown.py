@@ -22,21 +22,27 @@ def finish_tasks_in_the_loop(consumer: Any) -> None:
         consumer.pool.apply_async = partial(_apply, consumer.pool.apply_async)
 
 
-def _is_warm_shutdown() -> bool:
+def is_stopping() -> bool:
+    return _is_set(state.should_stop) or _is_set(state.should_terminate)
+
+
+def is_warm_shutdown() -> bool:
+    return _is_set(state.should_stop) and not _is_set(state.should_terminate)
+
+
+def _is_set(flag: int | None) -> bool:
     # A signal sets its flag to the exit code, which may be 0.
-    flags = state.should_stop, state.should_terminate
-    stops, terminates = (flag is not None and flag is not False for flag in flags)
-    return stops and not terminates
+    return flag is not None and flag is not False
 
 
 def _apply(apply_async: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-    return None if _is_warm_shutdown() else apply_async(*arguments, **options)
+    return None if is_warm_shutdown() else apply_async(*arguments, **options)
 
 
 def _loop(create_loop: Callable[[], Iterator[None]], consumer: Any) -> Iterator[None]:
     """Yields after each iteration of the event loop. Celery then checks for a shutdown, so a drain does not yield."""
     for _ in create_loop():
-        if not (_is_warm_shutdown() and _is_draining(consumer)):
+        if not (is_warm_shutdown() and _is_draining(consumer)):
             yield
 
 

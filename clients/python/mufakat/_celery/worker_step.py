@@ -13,11 +13,13 @@ class MufakatStep(bootsteps.Step):
         # Imported late, because a program that only sends tasks does not need Celery's worker.
         from .bad_messages import keep_bad_messages
         from .early_tasks import return_early_tasks
+        from .task_starts import control_starts
         from .warm_shutdown import finish_tasks_in_the_loop
 
         keep_bad_messages(consumer)
         finish_tasks_in_the_loop(consumer)
         return_early_tasks(consumer)
+        control_starts(consumer)
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:
