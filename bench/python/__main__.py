@@ -15,11 +15,10 @@ from bench.program import parse_comparison, run_program
 from bench.report.tables import BLOCKS
 from bench.results import Effort, new_section
 from bench.sections.python import (
-    CELERY,
     CLIENTS,
     JOB_SYSTEMS,
+    OUR_SYSTEMS,
     WIDTHS,
-    WORKERS,
     compare_jobs,
     measure_jobs,
     measure_library,
@@ -41,9 +40,9 @@ def main() -> int:
     if options.only and options.system not in (None, *TABLES[options.only]):
         parser.error(f"the systems of {options.only} are {', '.join(TABLES[options.only])}")
     if options.base:
-        chosen = [system for system in (WORKERS, CELERY) if options.system in (None, system)]
+        chosen = [system for system in OUR_SYSTEMS if options.system in (None, system)]
         if not chosen or options.only == "library":
-            parser.error(f"--base compares only the jobs of {WORKERS} and {CELERY}")
+            parser.error(f"--base compares only the jobs of {', '.join(OUR_SYSTEMS)}")
         with temporary_worktree(options.base) as base:
             print(f"\n{compare_jobs(effort, chosen, base, options.checkout)}\n")
         return 0

@@ -1,4 +1,5 @@
 """A worker or a producer of jobs. An `http://` URL selects our own workers, and any other URL is a Celery broker.
+The fragment of that URL, such as `#defaults`, selects one of `CELERY_MODES`.
 
     python -m bench.python.job_client URL QUEUES RECORDS work
     python -m bench.python.job_client URL QUEUES RECORDS send|pace FIRST END
@@ -25,6 +26,10 @@ CONCURRENCY = 8
 PAYLOAD_BYTES = 100
 #: The pause after a paced job, in which the worker acknowledges it and becomes idle.
 PAUSE_SECONDS = 0.01
+
+_LATE = {"task_acks_late": True, "task_reject_on_worker_lost": True}
+#: Our transport treats Celery's default multiplier of 4 as 1, so 5 comes closest to the prefetching of other brokers.
+CELERY_MODES = {"": _LATE, "defaults": {}, "prefetch": {**_LATE, "worker_prefetch_multiplier": 5}}
 
 #: A function for each queue that sends one job, and a function that runs the worker.
 Roles = tuple[Iterable[Callable[[str], object]], Callable[[], None]]
@@ -60,16 +65,16 @@ def _celery(url: str, queues: Queues, handle: Callable[[str], None]) -> Iterator
     from celery import Celery
     from kombu import Exchange, Queue
 
+    url, _, mode = url.partition("#")
     app, is_rabbitmq = Celery("bench", broker=url), url.startswith("amqp:")
     # Celery detects quorum queues, and then sets its prefetch limit per consumer, as these queues require.
     arguments = {"x-queue-type": "quorum"} if is_rabbitmq else None
     app.conf.update(
         task_queues=[Queue(name, Exchange(name), name, queue_arguments=arguments) for name in queues.names],
         task_default_queue=queues.names[0],
-        task_acks_late=True,
-        task_reject_on_worker_lost=True,
         task_ignore_result=True,
         worker_enable_remote_control=False,
+        **CELERY_MODES[mode],
     )
     if is_rabbitmq:
         app.conf.update(broker_transport_options={"confirm_publish": True})

@@ -28,7 +28,9 @@ from bench.users import Address
 
 NODES = 3
 LIBRARY, REDIS_PY = CLIENTS = ("mufakat", "redis-py")
-WORKERS, CELERY, CELERY_RABBITMQ = JOB_SYSTEMS = ("workers", "celery", "rabbitmq")
+WORKERS, CELERY, CELERY_DEFAULTS, CELERY_PREFETCH = OUR_SYSTEMS = ("workers", "celery", "defaults", "prefetch")
+CELERY_RABBITMQ = "rabbitmq"
+JOB_SYSTEMS = (*OUR_SYSTEMS, CELERY_RABBITMQ)
 #: The numbers of queues of a worker.
 WIDTHS = (1, 500)
 #: Jobs of a backlog, and jobs for an idle worker, for each second of `Effort.seconds`.
@@ -58,11 +60,17 @@ def measure_jobs(
 ) -> None:
     """Each number of queues has new clusters, and each run a new worker. Clients connect to the queues' leader."""
     celery, rabbitmq = f"Celery {version('celery')}", RabbitMQ()
-    names = {WORKERS: "our workers", CELERY: f"{celery} on Mufakat", CELERY_RABBITMQ: f"{celery} on {rabbitmq.name}"}
+    names = {
+        WORKERS: "our workers",
+        CELERY: f"{celery} on Mufakat",
+        CELERY_DEFAULTS: f"{celery} on Mufakat, without `task_acks_late`",
+        CELERY_PREFETCH: f"{celery} on Mufakat, with prefetching",
+        CELERY_RABBITMQ: f"{celery} on {rabbitmq.name}",
+    }
     for width in widths:
         with ExitStack() as stack:
             theirs = stack.enter_context(rabbitmq.running(NODES)) if CELERY_RABBITMQ in systems else ()
-            ours = stack.enter_context(Mufakat(checkout).running(NODES)) if {WORKERS, CELERY} & {*systems} else ()
+            ours = stack.enter_context(Mufakat(checkout).running(NODES)) if {*OUR_SYSTEMS} & {*systems} else ()
             for system in _alternating(systems, section.effort.rounds):
                 address = theirs[0] if system == CELERY_RABBITMQ else leader_first(ours, SEND)[0]
                 # The runs of a system share their queues, because RabbitMQ's idle queues would use the processors.
@@ -91,8 +99,9 @@ def compare_jobs(effort: Effort, systems: Sequence[str], base: Path, checkout: P
 
 
 def url_of(system: str, address: Address) -> str:
-    scheme = {WORKERS: "http", CELERY: "mufakat", CELERY_RABBITMQ: "amqp"}[system]
-    return f"{scheme}://{address[0]}:{address[1]}"
+    scheme = {WORKERS: "http", CELERY_RABBITMQ: "amqp"}.get(system, "mufakat")
+    mode = f"#{system}" if system in (CELERY_DEFAULTS, CELERY_PREFETCH) else ""
+    return f"{scheme}://{address[0]}:{address[1]}{mode}"
 
 
 def backlog_rate(times_s: Sequence[float]) -> float:
