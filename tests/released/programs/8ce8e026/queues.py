@@ -55,7 +55,9 @@ async def fails_a_last_attempt(ask: Asking) -> None:
     await ask("POST /queue/config", queue="failing", dead_letter_queue="failed")
     await ask("POST /queue/push", queue="failing", payload=1)
     message = await ask("POST /queue/deq", queue="failing")
-    await ask("POST /queue/extend", msg_id=message["msg_id"], receipt=message["receipt"], visibility=1, last_attempt=True)
+    await ask(
+        "POST /queue/extend", msg_id=message["msg_id"], receipt=message["receipt"], visibility=1, last_attempt=True
+    )
     await ask.wait("/queue/stats?queue=failed", itemgetter("ready"))
     await ask("GET /queue/stats", queue="failing")
     await ask("GET /queue/list", prefix="failing", totals=True, is_of_moment=True)
