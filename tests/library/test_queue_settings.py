@@ -9,10 +9,11 @@ from kombu import Connection
 import mufakat
 import mufakat.celery
 import mufakat.sync
+from mufakat.messages import Consumer
 from mufakat.taskiq import MufakatBroker
 from tests.library.brokers import url_of
-from tests.library.queue_tools import due_in_s
-from tests.library.scripted import concurrently, first_of, scripted
+from tests.library.queue_tools import due_in_s, has_stats, simulated
+from tests.library.scripted import concurrently, first_of, given, scripted
 
 
 @pytest.fixture
@@ -24,24 +25,34 @@ async def configured(other: mufakat.Client, key: str) -> mufakat.Queue:
 
 @pytest.mark.parametrize(
     ("options", "visibility", "delay"),
-    [({"retry": mufakat.Backoff(first=50, jitter=0)}, 30, 50), ({"visibility": None, "retry": None}, 900, 200)],
+    [
+        ({}, 900, 200),
+        ({"visibility": None, "retry": None}, 900, 200),
+        ({"visibility": 30}, 30, 200),
+        ({"retry": mufakat.Backoff(first=50, jitter=0)}, 900, 50),
+    ],
 )
-async def test_settings_of_the_queue_apply_only_if_the_client_has_none(mk, configured, options, visibility, delay):
+@pytest.mark.parametrize("is_set", [False, True])
+async def test_settings_of_the_queue_apply_unless_the_client_has_its_own(
+    mk, configured, is_set, options, visibility, delay
+):
+    source = mk.queues(prefix=configured.name, **options) if is_set else mk.queue(configured.name, **options)
     await configured.send(1)
 
     with suppress(OSError):
-        async with await anext(mk.queue(configured.name, **options).consume()):
+        async with await anext(source.consume()):
             assert visibility / 2 < await due_in_s(configured, "in_flight") <= visibility
             raise OSError
 
     assert delay / 2 < await due_in_s(configured, "delayed") <= delay
 
 
-async def test_sync_client_can_follow_the_queue(node, configured):
+@pytest.mark.parametrize("is_set", [False, True])
+async def test_sync_client_follows_the_queue(node, configured, is_set):
     await configured.send(1)
 
     with mufakat.sync.connect(node) as client, suppress(OSError):
-        queue = client.queue(configured.name, visibility=None, retry=None)
+        queue = client.queues(prefix=configured.name) if is_set else client.queue(configured.name)
         with await asyncio.to_thread(queue.take):
             assert 800 < await due_in_s(configured, "in_flight")
             raise OSError
@@ -49,8 +60,8 @@ async def test_sync_client_can_follow_the_queue(node, configured):
     assert 100 < await due_in_s(configured, "delayed")
 
 
-@pytest.mark.parametrize(("of_queue", "of_worker"), [({"retry": None}, {}), ({}, {"retry": None})])
-async def test_worker_can_follow_the_queue(other, configured, of_queue, of_worker):
+@pytest.mark.parametrize(("of_queue", "of_worker"), [({}, {}), ({"retry": mufakat.Backoff()}, {"retry": None})])
+async def test_worker_follows_the_queue(other, configured, of_queue, of_worker):
     await configured.send(0)
     other.queue(configured.name, **of_queue).worker(**of_worker)(lambda number: 1 / number)
 
@@ -58,9 +69,9 @@ async def test_worker_can_follow_the_queue(other, configured, of_queue, of_worke
         assert 100 < await due_in_s(configured, "delayed")
 
 
-async def test_taskiq_can_follow_the_queue(node, configured):
+async def test_taskiq_follows_the_queue(node, configured):
     await configured.send("task")
-    broker = MufakatBroker(node, queue_name=configured.name, visibility=None)
+    broker = MufakatBroker(node, queue_name=configured.name)
 
     async with aclosing(broker.listen()) as tasks:
         await anext(tasks)
@@ -81,12 +92,80 @@ async def test_celery_can_follow_the_queue(node, configured):
 async def test_each_message_is_extended_at_the_pace_that_the_queue_reports():
     timeouts = {"1": 0.3, "2": 900}
     async with scripted(queue_extend=lambda asked: {"expires_in_s": timeouts[asked.body["msg_id"]]}) as (mk, node):
-        coming = mk.queue("q", visibility=None).consume(concurrency=2)
+        coming = mk.queue("q").consume(concurrency=2)
         async with await first_of(coming, node, "running", "buffered"):
             await node.wait_asked("queue.extend", 4)
 
     assert 1 == node.values_of("queue.extend", "msg_id").count("2")
-    assert {None} == {*node.values_of("queue.extend", "visibility")}
+    assert [None, None, 0.3, 0.3] == node.values_of("queue.extend", "visibility")[:4]
+
+
+@pytest.mark.parametrize(
+    ("reported", "options", "delay"),
+    [
+        ({"visibility": 30}, {}, None),
+        ({"visibility": 30}, {"retry": mufakat.Backoff()}, pytest.approx(4, rel=0.2)),
+        ({}, {}, pytest.approx(4, rel=0.2)),
+        ({}, {"retry": None}, None),
+    ],
+)
+async def test_client_keeps_its_own_backoff_until_the_cluster_has_one(reported, options, delay):
+    async with scripted(queue_deq=given(delivery=3) | reported) as (mk, node):
+        with suppress(OSError):
+            async with await mk.queue("q", **options).take():
+                raise OSError
+
+    assert [delay] == node.values_of("queue.nack", "delay")
+
+
+@pytest.mark.parametrize(("arguments", "fields"), [((), {}), ((0,), {"delay": 0}), ((5,), {"delay": 5})])
+async def test_nack_sends_only_a_given_delay(arguments, fields):
+    async with scripted(queue_deq=given()) as (mk, node):
+        await (await mk.queue("q").take()).nack(*arguments)
+        with mufakat.sync.connect(node.address) as client:
+            await asyncio.to_thread(lambda: client.queue("q").take().nack(*arguments))
+
+    assert [{"msg_id": "1", "receipt": "1", **fields}] * 2 == [each.body for each in node.of("queue.nack")]
+
+
+@simulated
+async def test_long_job_is_extended_and_checked_three_times_per_timeout(cluster, mk, monkeypatch):
+    extend_all, checks = Consumer._extend_all, []
+    monkeypatch.setattr(Consumer, "_extend_all", lambda *arguments: checks.append(extend_all(*arguments)))
+    queue = mk.queue("q")
+    await queue.configure(visibility=60)
+    await queue.send(1)
+
+    @queue.worker
+    async def work(_):
+        # A lower setting must not end the timeout between two extensions.
+        await queue.configure(visibility=3)
+        await asyncio.sleep(130)
+
+    async with concurrently(mk.run()):
+        await asyncio.sleep(135)
+
+    assert await has_stats(queue, delivered_total=1, acknowledged_total=1)
+    assert 6 <= len(checks) <= 9
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+@simulated
+async def test_message_with_a_short_timeout_is_kept_while_the_program_is_busy(cluster, mk, concurrency):
+    slow, fast = mk.queue("q:slow"), mk.queue("q:fast")
+    await slow.configure(visibility=900)
+    await fast.configure(visibility=2)
+    await slow.send(1)
+
+    async with aclosing(mk.queues(prefix="q:").consume(concurrency=concurrency)) as messages:
+        async with await anext(messages):
+            await asyncio.sleep(5)
+            await fast.send(2)
+            await asyncio.sleep(10)
+        await asyncio.sleep(10)
+
+        assert await (await anext(messages)).ack()
+    assert await has_stats(fast, delivered_total=1, acknowledged_total=1)
 
 
 async def test_block_that_fails_its_last_attempt_makes_a_dead_letter(other, key):

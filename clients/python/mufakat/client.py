@@ -74,14 +74,14 @@ class Client(ClientBase):
             raise ValueError("`locks` requires at least one key.")
         return Lock(self, *keys, ttl=ttl, wait=wait, shared=shared)
 
-    def queue(self, name: str, *, visibility: float | None = 30.0, retry: Backoff | None = RETRY) -> Queue:
+    def queue(self, name: str, *, visibility: float | None = None, retry: Backoff | None = RETRY) -> Queue:
         """Returns the queue with this name.
 
         Args:
             visibility: seconds after which a received message is redelivered if this process dies. The timeout is
-                extended automatically while the process works on the message. With None, the queue's setting applies.
+                extended automatically while the process works on the message. The default is the queue's setting.
             retry: the redelivery delays and the maximum number of attempts, for workers and `with message` blocks.
-                With None, the queue's settings apply.
+                By default and with None, the queue's settings apply.
         """
         return Queue(self, name, visibility=visibility, retry=retry)
 
@@ -91,7 +91,7 @@ class Client(ClientBase):
         *,
         prefix: str | None = None,
         strict: bool = False,
-        visibility: float | None = 30.0,
+        visibility: float | None = None,
         retry: Backoff | None = RETRY,
     ) -> Queues:
         """Returns a set of queues to receive from. Queues with ready messages take turns.

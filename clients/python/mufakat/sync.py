@@ -93,7 +93,7 @@ class Client:
         """Returns several locks that a `with` acquires atomically."""
         return Lock(self._portal, self._client.locks(*keys, ttl=ttl, wait=wait, shared=shared))
 
-    def queue(self, name: str, *, visibility: float | None = 30.0, retry: Backoff | None = RETRY) -> Queue:
+    def queue(self, name: str, *, visibility: float | None = None, retry: Backoff | None = RETRY) -> Queue:
         """Returns the queue with this name."""
         return Queue(self._portal, self._client.queue(name, visibility=visibility, retry=retry))
 
@@ -103,7 +103,7 @@ class Client:
         *,
         prefix: str | None = None,
         strict: bool = False,
-        visibility: float | None = 30.0,
+        visibility: float | None = None,
         retry: Backoff | None = RETRY,
     ) -> Queues:
         """Returns a set of queues to receive from: those in `names`, or all whose names start with `prefix`."""

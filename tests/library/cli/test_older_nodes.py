@@ -32,11 +32,10 @@ def test_list_of_queues_is_received_and_run(queue, tmp_path):
     assert sorted(queue("receive a b --ack").stdout for _ in range(2)) == ["a\t1\n", "b\t2\n"]
     assert queue("receive a b --wait 0.3").exit_code == 5
 
-    for options in ("", "--follow-queue"):
-        for line in ("send a 3", "send b 4"):
-            queue(line)
-        assert queue(f"run --queue a --queue b --idle 0 {options} -- tee -a {tmp_path}/done").exit_code == 0
-    assert sorted((tmp_path / "done").read_text().split()) == ["3", "3", "4", "4"]
+    for line in ("send a 3", "send b 4"):
+        queue(line)
+    assert queue(f"run --queue a --queue b --idle 0 -- tee -a {tmp_path}/done").exit_code == 0
+    assert sorted((tmp_path / "done").read_text().split()) == ["3", "4"]
 
     for line in ("pause b", "send b 5"):
         queue(line)

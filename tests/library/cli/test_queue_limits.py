@@ -168,7 +168,7 @@ def test_only_exit_code_75_asks_for_a_hold(queue, exits, code, scope, told, is_h
     queue("set Q retry_delay=300")
     exits.append(code)
 
-    result = queue(f"run --idle 0 --follow-queue --hold {scope} --delay 600 Q -- true")
+    result = queue(f"run --idle 0 --hold {scope} --delay 600 Q -- true")
 
     stats = json.loads(queue("stats Q --json").stdout)
     assert (result.exit_code, stats["delayed"], stats["ready"]) == ((3, 1, 1) if is_held else (1, 1, 0))

@@ -25,6 +25,7 @@ def test_a_command_is_run_for_each_message(node, key):
     """A message is redelivered later if its command fails."""
     with mufakat.sync.connect(node) as mk:
         queue = mk.queue(key)
+        queue.configure(retry_delay=200)
         queue.send_many(["good", {"bad": msgspec.Raw(b"1.10")}])
         script = 'read -r value; echo "$value $MUFAKAT_DELIVERY"; [ "$value" = good ]'
 
@@ -37,7 +38,7 @@ def test_a_command_is_run_for_each_message(node, key):
         )
 
         assert (1, 'good 1\n{"bad": 1.10} 1\n') == (done.returncode, done.stdout)
-        assert "failed with exit code 1. It will be redelivered in " in done.stderr
+        assert "failed with exit code 1. It will be redelivered after " in done.stderr
         assert done.stderr.endswith("\nMessages that failed and did not succeed on a retry here: 1.\n")
         stats = queue.stats()
         assert (1, 1) == (stats["acknowledged_total"], stats["delayed"] + stats["ready"])
@@ -192,12 +193,12 @@ async def test_last_attempt_is_reported_and_stores_its_reason(node, other, key, 
     assert [f"the command failed with {failure}"] == [each.reason for each in await queue.dead.list()]
 
 
-async def test_worker_can_follow_the_backoff_of_the_queue(node, other, key):
+async def test_worker_follows_the_backoff_of_the_queue(node, other, key):
     await other.queue(key).configure(retry_delay=200)
     await other.queue(key).send(1)
 
-    async with worker_of(node, "--follow-queue", key, "--", "false") as worker:
-        assert b"redelivered after the queue's retry delay" in await worker.stderr.readline()
+    async with worker_of(node, key, "--", "false") as worker:
+        assert b"redelivered after the queue's backoff" in await worker.stderr.readline()
 
     assert 100 < await due_in_s(other.queue(key), "delayed")
 
@@ -207,7 +208,7 @@ async def test_command_of_a_suspended_worker_is_stopped_and_not_acknowledged(nod
     await queue.configure(visibility=3, max_deliveries=1)
     await queue.send("begun")
     script = "trap 'echo stopped; exit 0' TERM; sleep 100 & cat; wait"
-    async with worker_of(node, "--follow-queue", key, "--", "sh", "-c", script) as worker:
+    async with worker_of(node, key, "--", "sh", "-c", script) as worker:
         assert b"begun\n" == await worker.stdout.readline()
 
         worker.send_signal(signal.SIGSTOP)

@@ -131,7 +131,7 @@ def test_run_tells_the_command_its_queue_and_has_one_concurrency(node, key, tmp_
     with mufakat.sync.connect(node) as client:
         client.queue(f"{key} low").send(3)
         client.queue(f"{key} high").send_many([1, 2])
-    options = ("--strict", "--queue", f"{key} high", "--queue", f"{key} low", "--follow-queue", "--idle", "0")
+    options = ("--strict", "--queue", f"{key} high", "--queue", f"{key} low", "--idle", "0")
 
     command = (MUFAKAT, "queue", "run", "--node", node, *options, "--", "sh", "-c", script)
     done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
@@ -152,6 +152,6 @@ def test_guard_gets_the_timeout_of_each_queue(cli, key, monkeypatch):
         cli("queue", "set", f"{key}:{visibility}", f"visibility={visibility}")
         cli("queue", "send", f"{key}:{visibility}", "x")
 
-    cli("queue", "run", "--follow-queue", "--idle", "0", "--prefix", f"{key}:", "--", "true")
+    cli("queue", "run", "--idle", "0", "--prefix", f"{key}:", "--", "true")
 
     assert times == {f"{key}:60": 40, f"{key}:600": 400}

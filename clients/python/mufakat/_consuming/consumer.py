@@ -22,14 +22,14 @@ from .._isolation import Isolation
 from .._values import as_type
 from ..backoff import Backoff
 from ..errors import MufakatError, OutcomeUnknown, Unavailable
-from .message import RETRY, Message, reason_of
+from .message import RETRY, VISIBILITY_SECONDS, Message, reason_of
 from .older_nodes import Deliveries, Fallback
 from .source import Source
 
 #: Fraction of the visibility timeout after which a message is extended.
 EXTENDED_SHARE = 1 / 3
-#: A delivery does not report the queue's visibility timeout, but an extension does. So a consumer that follows the
-#: queue extends each message within this time, and checks at this interval whether further extensions are due.
+#: A consumer that follows the queue's visibility timeout checks its messages at most at this interval. If a delivery
+#: does not report that timeout, the message is extended at the next check, because an extension reports it.
 FOLLOW_SECONDS = 0.1
 #: Maximum number of concurrent extensions. It is high, so that thousands of messages are extended in time.
 EXTENDED_MAX = 500
@@ -42,7 +42,7 @@ logger: logging.Logger = logging.getLogger("mufakat")
 class Consumer(Holder):
     """One subscription to a queue or a set of queues, and the messages that it has delivered.
 
-    If `visibility` or `retry` is None, the queue's setting applies.
+    If `visibility` is None, or `retry` is None or `RETRY`, the queue's setting applies.
     """
 
     def __init__(
@@ -60,6 +60,8 @@ class Consumer(Holder):
         self.isolation: Isolation = client.isolation
         self.source: Source = Source((source,)) if isinstance(source, str) else source
         self.visibility = visibility
+        #: The shortest visibility timeout so far. It is the estimate for messages that have not been read yet.
+        self.visibility_min: float = visibility or VISIBILITY_SECONDS
         self._concurrency = concurrency
         #: True if the node pushes messages. Otherwise each `take` sends a request.
         self.is_subscribed: bool = concurrency > 0
@@ -83,6 +85,8 @@ class Consumer(Holder):
         self._is_awaited = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
+        #: The time of `_timer`, or infinity without one. Used only if the queue's visibility timeout applies.
+        self._timer_s = inf
         #: Number of running calls of `_extend`.
         self._extending = 0
         body = {**self.source.fields, "visibility": visibility, "consumer": client.name}
@@ -286,7 +290,11 @@ class Consumer(Holder):
 
     def _receive(self, event: Mapping[str, Any]) -> Message[Any]:
         self._count += 1
-        return Message[Any](self, event["data"], event["data"]["payload"])
+        message = Message[Any](self, event["data"], event["data"]["payload"])
+        if self.visibility is None and message.visibility is not None:
+            message.renew_at_s = self._loop.time() + message.visibility * EXTENDED_SHARE
+            self.visibility_min = min(self.visibility_min, message.visibility)
+        return message
 
     def _return(self, message: Message[Any]) -> None:
         self.isolation.returning.add(self.client.background.start(message.give_back(), "mufakat returns a message"))
@@ -317,24 +325,32 @@ class Consumer(Holder):
         if credit > 0 and not self._is_paused:
             self._granted += credit
             self._subscription.allow(credit)
+            if self.visibility is None:
+                self._extend_later(inf)
 
     def _begin(self, message: Message[Any]) -> Message[Any]:
         self.working.add(message)
         self._window += 1
         if self._window <= self._concurrency and (self.is_nested or not message.is_suspect):
             self._grant()
-        if self._timer is None:
-            self._extend_later()
+        self._extend_later(message.renew_at_s)
         return message
 
-    def _extend_later(self) -> None:
-        if self.visibility is None:
-            self._timer = self._loop.call_later(FOLLOW_SECONDS, partial(self._extend_all, only_due=True))
-        else:
-            self._timer = self._loop.call_later(self.visibility * EXTENDED_SHARE, self._extend_all)
+    def _extend_later(self, due_s: float) -> None:
+        """Starts the timer, or advances it to `due_s`. With an own `visibility`, it has a fixed interval instead."""
+        if self.visibility is not None:
+            self._timer = self._timer or self._loop.call_later(self.visibility * EXTENDED_SHARE, self._extend_all)
+            return
+        if self._granted and not self._is_awaited:
+            # A message with any timeout may arrive while the program is busy.
+            due_s = 0.0
+        due_s = max(due_s, self._loop.time() + min(FOLLOW_SECONDS, self.visibility_min * EXTENDED_SHARE))
+        if due_s < self._timer_s:
+            self._end_timer()
+            self._timer, self._timer_s = self._loop.call_at(due_s, partial(self._extend_all, due_s)), due_s
 
-    def _extend_all(self, *, only_due: bool = False) -> None:
-        """Extends the visibility timeout of all buffered messages and all messages in progress."""
+    def _extend_all(self, due_s: float = inf) -> None:
+        """Extends the buffered messages and the messages in progress, if they are due by `due_s`."""
         self._end_timer()
         if self.calls.nodes.is_closed:
             return
@@ -342,13 +358,13 @@ class Consumer(Holder):
             self._buffer_events()
         kept = [each for each in (*self.working, *self._waiting) if each.is_held]
         now_s = self._loop.time()
-        if due := [each for each in kept if not only_due or each.renew_at_s <= now_s]:
+        if due := [each for each in kept if each.renew_at_s <= max(due_s, now_s)]:
             for each in due:
-                each.renew_at_s = inf
+                each.renew_at_s = now_s + (each.visibility or inf) * EXTENDED_SHARE
             self.client.background.start(self._extend(due), f"mufakat extends messages of {self.source}")
         if kept or not (self._is_paused or self._is_awaited):
             # Keep the timer running. Messages that arrive while the program is busy must be extended, too.
-            self._extend_later()
+            self._extend_later(min((each.renew_at_s for each in kept), default=inf))
 
     def _stop_timer_if_finished(self) -> None:
         """Cancels the timer of a finished consumer. Otherwise the timer could keep it in memory for hours."""
@@ -358,7 +374,7 @@ class Consumer(Holder):
     def _end_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
+            self._timer, self._timer_s = None, inf
 
     async def _extend(self, messages: list[Message[Any]]) -> None:
         errors: list[BaseException] = []
@@ -373,7 +389,8 @@ class Consumer(Holder):
         if not self._extending and any(isinstance(each, Unavailable | OutcomeUnknown) for each in errors):
             # The old node may return from an outage, and then requeues the messages long before their timeout.
             self._end_timer()
-            self._timer = self._loop.call_later(FOLLOW_SECONDS, self._extend_all)
+            self._timer_s = self._loop.time() + FOLLOW_SECONDS
+            self._timer = self._loop.call_at(self._timer_s, self._extend_all)
         if errors:
             raise errors[0]
 
@@ -382,7 +399,10 @@ class Consumer(Holder):
         try:
             await message.renew()
         finally:
-            message.renew_at_s = began_s + (message.visibility or 0.0) * EXTENDED_SHARE
+            if message.renew_at_s == inf and message.is_held:
+                # The timeout was unknown until now.
+                message.renew_at_s = began_s + (message.visibility or 0.0) * EXTENDED_SHARE
+                self._extend_later(message.renew_at_s)
 
 
 def _convert_payload(message: Message[Any], kind: Any) -> str | None:

@@ -24,7 +24,8 @@ from ..holds import Hold, Scope, hold_in, hold_seconds, scope_of
 END_SECONDS = 2.0
 #: The visibility timeout of a queue whose settings are unchanged.
 VISIBILITY_SECONDS = 30.0
-#: Delay before a message is redelivered after its handler failed.
+#: The default of `retry`, which leaves the backoff to the queue. Its own delays apply only in a cluster whose queues
+#: have no default backoff, because failed messages would return at once there.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
 #: Request fields that nodes of older releases reject. `unseen` tells the node not to count a delivery as an attempt.
 #: `consumed` ties a message to this connection: if the process dies, it is requeued before its visibility timeout.
@@ -102,8 +103,11 @@ class Message(Generic[Payload]):
         self._lost = False
         #: True while the consumer extends the message and counts it towards its concurrency.
         self.is_held: bool = True
-        #: The visibility timeout. If the queue's setting applies, it is None until the first extension.
-        self.visibility: float | None = consumer.visibility
+        #: The visibility timeout that the delivery has reported. A cluster reports it from the log version on in
+        #: which its queues have a default backoff.
+        self._reported_visibility: float | None = told.get("visibility")
+        #: The visibility timeout. If it is the queue's and was not reported, it is None until the first extension.
+        self.visibility: float | None = consumer.visibility or self._reported_visibility
         #: The event loop time of the next extension. Used only if the queue's visibility timeout applies.
         self.renew_at_s: float = 0.0
         #: The state that the cluster reported after a nack, such as `delayed` or `dead`. Empty if unknown.
@@ -148,10 +152,11 @@ class Message(Generic[Payload]):
         drafts = [draft.body for draft in several(then, "then")]
         return await self._end("queue.ack", {"then": drafts} if drafts else {})
 
-    async def nack(self, delay: float = 0.0, *, reason: str | None = None, hold: Scope | None = None) -> bool:
-        """Requeues the message for redelivery after `delay` seconds. With 0, the queue's `retry_delay` applies.
+    async def nack(self, delay: float | None = None, *, reason: str | None = None, hold: Scope | None = None) -> bool:
+        """Requeues the message for redelivery after `delay` seconds.
 
         Args:
+            delay: by default, the queue's backoff. With 0, the message waits only if the queue has a `retry_delay`.
             reason: stored for operators.
             hold: `group` or `queue`. No message of this message's group or queue is delivered during the `delay`.
 
@@ -159,10 +164,11 @@ class Message(Generic[Payload]):
             Refused: the message has no group to hold, or some nodes do not support `hold`. The message was still
                 requeued with its `delay`.
         """
-        if hold is None:
-            fields: dict[str, Any] = {"delay": seconds(delay, "delay")}
-        else:
-            fields = {"hold": scope_of(hold, "hold"), "delay": hold_seconds(delay, "delay")}
+        fields: dict[str, Any] = {}
+        if hold is not None:
+            fields = {"hold": scope_of(hold, "hold"), "delay": hold_seconds(delay or 0.0, "delay")}
+        elif delay is not None:
+            fields = {"delay": seconds(delay, "delay")}
         return await self._end("queue.nack", {**fields, **_reason_field(reason)})
 
     async def give_back(self, delay: float = 0.0) -> bool:
@@ -211,15 +217,17 @@ class Message(Generic[Payload]):
             end = self.fail(reason_of(error))
         else:
             # A shutdown is not a failure, so other consumers may get the message without a delay.
-            end = self.nack()
+            end = self.nack(0)
         await self._consumer.client.see_through(end, END_SECONDS)
 
     async def fail(self, reason: str) -> bool:
         """Ends a failed attempt. The message is retried after a backoff, or becomes a dead letter after the last."""
         retry = self._consumer.retry
-        if retry is not None and retry.is_last(self.delivery):
+        if retry is None or (retry is RETRY and self._reported_visibility is not None):
+            return await self.nack(reason=reason)
+        if retry.is_last(self.delivery):
             return await self.reject(reason=reason)
-        self.retry_delay = 0.0 if retry is None else retry.delay(self.delivery)
+        self.retry_delay = retry.delay(self.delivery)
         return await self.nack(self.retry_delay, reason=reason)
 
     async def _hold(self, hold: Hold) -> None:
@@ -301,15 +309,16 @@ class Message(Generic[Payload]):
         await self._extend({"visibility": seconds(visibility, "visibility")})
 
     async def renew(self, *, last_attempt: bool | None = None) -> None:
-        """Restarts the consumer's visibility timeout. `_last_attempt` explains the argument."""
-        fields = {"visibility": self._consumer.visibility, "last_attempt": last_attempt}
+        """Restarts the visibility timeout. `_last_attempt` explains the argument."""
+        # Repeat the known length. If the queue's setting was lowered, it could end before the next extension.
+        fields = {"visibility": self.visibility, "last_attempt": last_attempt}
         answer = await self._extend({name: value for name, value in fields.items() if value is not None})
         if "expires_in_s" in answer:
             self.visibility = float(answer["expires_in_s"])
 
     async def renew_through(self, calls: Calls) -> None:
         """Like `renew`, for another thread. It leaves the reaction to a lost message to the message's event loop."""
-        body = {"msg_id": self.id, "receipt": self._receipt, "visibility": self._consumer.visibility}
+        body = {"msg_id": self.id, "receipt": self._receipt, "visibility": self.visibility}
         answer = await calls.ask("queue.extend", body, changes=False)
         self.visibility = answer.get("expires_in_s", self.visibility)
 

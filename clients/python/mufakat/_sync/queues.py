@@ -56,8 +56,8 @@ class Message(Generic[Payload]):
         """Acknowledges the message, and sends the messages in `then` atomically; see `mufakat.Message.ack`."""
         return self._portal.run(self._message.ack(then=then))
 
-    def nack(self, delay: float = 0.0, *, reason: str | None = None, hold: Scope | None = None) -> bool:
-        """Requeues the message for redelivery after `delay` seconds; see `mufakat.Message.nack`."""
+    def nack(self, delay: float | None = None, *, reason: str | None = None, hold: Scope | None = None) -> bool:
+        """Requeues the message after `delay` seconds, or after the queue's backoff; see `mufakat.Message.nack`."""
         return self._portal.run(self._message.nack(delay, reason=reason, hold=hold))
 
     def give_back(self, delay: float = 0.0) -> bool:

@@ -39,7 +39,7 @@ BLOCKED_SHARE = 1 / 12
 NOTICED_SECONDS = 1.0
 #: The thread extends the messages at most once in this fraction of the shortest visibility timeout.
 EXTENDED_SHARE = 1 / 6
-#: The assumed visibility timeout of a message that follows its queue, until its first extension reports the real one.
+#: The assumed visibility timeout of a message whose delivery has not reported it, until its first extension does.
 UNKNOWN_VISIBILITY_SECONDS = 1.0
 #: Number of messages in a page of `queue.peek`, which is the most that a node allows.
 PEEKED_MAX = 100
@@ -205,7 +205,7 @@ class LoopWatch:
         while not _has_answered(answered) and not self._loop.is_closed() and (messages := self._kept()):
             task, now_s = asyncio.current_task(self._loop), monotonic()
             visibility = min(each.visibility or UNKNOWN_VISIBILITY_SECONDS for each in messages)
-            visibility = min(visibility, *(each.visibility or inf for each in self._consumers))
+            visibility = min(visibility, *(each.visibility_min for each in self._consumers))
             is_blocked = now_s - asked_s >= visibility * BLOCKED_SHARE
             if is_blocked or now_s - asked_s >= NOTICED_SECONDS:
                 self._blocked_s = now_s

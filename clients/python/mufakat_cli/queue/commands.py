@@ -286,7 +286,6 @@ class RunCommand(click.Command):
     type=Seconds(),
     help="Exit after this time without work, unless messages wait for their turn under a limit.",
 )
-@click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the queue's visibility and retry delays.")
 @click.option(
     "--drain",
     type=Seconds(),
@@ -310,17 +309,16 @@ def run_command(
     *,
     has_separator: bool,
     is_strict: bool,
-    follows_queue: bool,
 ) -> None:
     """Run COMMAND for each message of QUEUE, or of the queues that --queue or --prefix selects.
 
     COMMAND receives the value as a line on standard input, and the name of the queue in MUFAKAT_QUEUE. Exit code 0
-    acknowledges the message. If COMMAND fails or this host dies, the message is redelivered after a delay, possibly
-    to another host.
+    acknowledges the message. If COMMAND fails or this host dies, the message is redelivered, possibly to another
+    host. The queue's `retry_delay` and `visibility` decide when.
     """
     _check_hold(hold, delay)
     if delay is not None and not hold:
-        raise click.UsageError("--delay needs --hold. For other retries, set `retry_delay` and use --follow-queue.")
+        raise click.UsageError("--delay needs --hold. For other retries, set the queue's `retry_delay`.")
     if prefix is None and not names:
         names, words = words[:1], words[1:]
     elif not has_separator:
@@ -342,7 +340,7 @@ def run_command(
     from .worker import Worker
 
     asked = Hold(delay, hold) if hold and delay else None
-    worker = Worker(source, words, concurrency, idle, drain, follows_queue=follows_queue, hold=asked)
+    worker = Worker(source, words, concurrency, idle, drain, hold=asked)
     sys.exit(cluster.run(worker.run))
 
 
@@ -367,7 +365,9 @@ def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
 
 @command.command("nack")
 @click.argument("message")
-@click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before redelivery.")
+@click.option(
+    "--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before redelivery, instead of the backoff."
+)
 @click.option("--hold", type=click.Choice(HOLDS), help="Deliver nothing of its group or queue during --delay.")
 @click.option("--reason", metavar="TEXT", help="Reason for the failure, stored with the message.")
 @click.option("--dead", "is_dead", is_flag=True, help="Make it a dead letter instead of redelivering it.")
@@ -375,7 +375,7 @@ def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
 def nack_command(
     cluster: Cluster, message: str, delay: float | None, hold: str | None, reason: str | None, *, is_dead: bool
 ) -> None:
-    """Return a message to its queue, by default for redelivery after the queue's `retry_delay`.
+    """Return a message to its queue, by default for redelivery after the queue's backoff.
 
     MESSAGE is the ID:RECEIPT that `receive` printed.
     """

@@ -57,7 +57,7 @@ async def take_as_response(
 
 def _fields_of(message: "Message[Any]") -> dict[str, Any]:
     fields = {"msg_id": message.id, "payload": message.payload, "receipt": message._receipt}
-    optional = {"headers": message.headers, "suspect": message.is_suspect}
+    optional = {"visibility": message._reported_visibility, "headers": message.headers, "suspect": message.is_suspect}
     fields |= {"delivery": message.delivery, "queue": message.queue}
     return fields | {name: value for name, value in optional.items() if value}
 

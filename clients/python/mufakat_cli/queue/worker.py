@@ -2,7 +2,7 @@
 
     a message arrives ──> the command reads its value ──exit code 0──> acknowledged
                           ├──exit code 75, with `--hold`──> its group or queue waits for `--delay`
-                          ├──another exit code──> redelivered after a delay
+                          ├──another exit code──> redelivered after the queue's backoff
                           ├──the message was requeued──> SIGTERM
                           └──this process must exit──> SIGTERM, and the message is requeued immediately
 
@@ -55,7 +55,6 @@ class Worker:
         concurrency: maximum number of commands that run at the same time.
         idle_s: the worker exits after this time without work; None means never.
         drain_s: the time that running commands get after SIGTERM.
-        follows_queue: use the queue's visibility timeout and backoff instead of the library's defaults.
         hold: what waits, and for how long, when a command exits with `HOLD_CODE`.
     """
 
@@ -67,14 +66,10 @@ class Worker:
         idle_s: float | None,
         drain_s: float,
         *,
-        follows_queue: bool,
         hold: Hold | None = None,
     ) -> None:
         self._source = source
-        self._follows_queue = follows_queue
         self._hold = hold
-        #: The assumed visibility timeout until an extension reports it. For one queue, its setting at the start.
-        self._queue_visibility_s = VISIBILITY_SECONDS
         self._words = words
         self._guards = GuardPool(words, KILL_SECONDS)
         self._concurrency = concurrency
@@ -102,8 +97,7 @@ class Worker:
             OSError: the command cannot be run.
         """
         self._end_by_signals()
-        options = {"visibility": None, "retry": None} if self._follows_queue else {}
-        work = queues_of(client, self._source, **options)
+        work = queues_of(client, self._source)
         try:
             async with client, aclosing(self._guards):
                 await self._prepare(client)
@@ -130,8 +124,6 @@ class Worker:
             return
         (name,) = self._source.names
         stats = await client.queue(name).stats()
-        if self._follows_queue:
-            self._queue_visibility_s = float(stats["settings"]["visibility"])
         if not stats["exists"]:
             note(f"There is no queue `{name}` yet; waiting for messages.")
 
@@ -206,8 +198,8 @@ class Worker:
     async def _work(self, message: Message[Any], client: Client) -> None:
         subject = f"Message {message.id}" + ("" if self._source.is_single else f" of `{message.queue}`")
         async with message:
-            if message.visibility is None and not self._source.is_single:
-                # The guard needs the timeout of this message's queue, which only an extension reports.
+            if message.visibility is None:
+                # The guard needs the timeout. An older cluster reports it only after an extension.
                 with suppress(MufakatError):
                     await message.renew()
                 if message.lost:
@@ -233,7 +225,7 @@ class Worker:
     async def _call(self, message: Message[Any]) -> Exit:
         def time_left_s() -> float:
             # If this process is suspended just before an extension, the message stays hidden only for this time.
-            return (message.visibility or self._queue_visibility_s) * (1 - EXTENDED_SHARE)
+            return (message.visibility or VISIBILITY_SECONDS) * (1 - EXTENDED_SHARE)
 
         stdin = f"{as_text(message.payload)}\n".encode()
         ended = await Guarded().run_in(self._guards, time_left_s, _variables(message), stdin)
@@ -286,7 +278,7 @@ def _failure(ended: Exit) -> str:
 
 def _consequence(message: Message[Any]) -> str:
     """Describes what happens to a message after its nack."""
-    when = f"in {seconds(message.retry_delay)}" if message.retry_delay else "after the queue's retry delay"
+    when = f"in {seconds(message.retry_delay)}" if message.retry_delay else "after the queue's backoff"
     return {
         "delayed": f"It will be redelivered {when}.",
         "ready": "It will be redelivered at once.",
