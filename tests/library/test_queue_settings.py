@@ -179,6 +179,17 @@ async def test_block_that_fails_its_last_attempt_makes_a_dead_letter(other, key)
     assert ["OSError: no route"] == [each.reason for each in await queue.dead.list()]
 
 
+@pytest.mark.parametrize("name", ["max_dead", "max_dead_bytes", "dead_ttl"])
+async def test_limit_of_dead_letters_is_unset_until_it_is_configured(other, key, name):
+    queue, shown = other.queue(key), []
+
+    for value in (None, 5_000, None, "default"):
+        await queue.configure(**{name: value})
+        shown.append((await queue.stats())["settings"][name])
+
+    assert [None, 5_000, 5_000, None] == shown
+
+
 async def test_number_as_retry_is_rejected(other):
     with pytest.raises(TypeError, match="`retry` is 5"):
         other.queue("q", retry=5)

@@ -136,9 +136,11 @@ class Administering:
     async def configure(self, **settings: Any) -> None:
         """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`.
 
-        A lower TTL or dead-letter limit also applies to existing messages. A warning in the log counts them.
-        None changes nothing. `"default"` unsets `max_bytes`, `max_dead`, `max_dead_bytes`, `dead_ttl`, `retry_delay`
-        or `retry_delay_max`.
+        None changes nothing. The text `"default"` unsets `max_bytes`, `retry_delay`, `retry_delay_max` or a
+        dead-letter limit. The dead-letter limits are `max_dead`, `max_dead_bytes` and `dead_ttl`. They are unset by
+        default, so all dead letters are kept, and `stats` shows them as None.
+
+        A new or lower TTL or dead-letter limit also removes existing messages. A warning in the log counts them.
 
         `concurrency`, `per_second` and `burst` limit the deliveries to all workers together. `group_concurrency`,
         `group_per_second` and `group_burst` do so for each message group. `paused=False` also ends a hold.
