@@ -71,7 +71,7 @@ class MufakatBroker(AsyncBroker):
         addresses: node addresses, as a list or comma-separated.
         queue_name: the queue that workers consume.
         visibility: seconds after which a task is redelivered if its worker dies. The timeout is extended
-            automatically while the worker is alive. With None, the queue's setting applies.
+            automatically while the worker is alive. By default, the queue's setting applies.
         prefetch: the number of tasks that a worker process requests at once. With 1, no task waits in a busy worker
             while another worker is idle. Higher values speed up short tasks, but these can then start faster than
             the queue's `per_second`.
@@ -83,7 +83,7 @@ class MufakatBroker(AsyncBroker):
         addresses: str | Sequence[str],
         *,
         queue_name: str = "taskiq",
-        visibility: float | None = 30.0,
+        visibility: float | None = None,
         prefetch: int = 1,
         token: str | None = None,
     ) -> None:
