@@ -224,7 +224,7 @@ def of_requests() -> Iterator[str]:
     shown = [each for each in OPERATIONS if each.name not in _OF_TOOLS and not each.name.startswith(_OF_OPERATORS)]
     found: dict[Bound, list[str]] = {}
     for operation in shown:
-        for bound in dict.fromkeys(_bounds("", type_info(operation.body))):
+        for bound in dict.fromkeys(bounds_of("", type_info(operation.body))):
             if bound.most != 2**63 - 1:
                 found.setdefault(bound, []).append(operation.name)
     fields_of = {operation.name: set(_field_names(type_info(operation.body))) for operation in shown}
@@ -256,16 +256,16 @@ def _field_names(shown: Type) -> Iterator[str]:
             yield from _field_names(each.type)
 
 
-def _bounds(field: str, shown: Type) -> Iterator[Bound]:
+def bounds_of(field: str, shown: Type) -> Iterator[Bound]:
     """Yields the bounds of a type and of all nested types."""
     if isinstance(shown, Metadata):
-        yield from _bounds(field, shown.type)
+        yield from bounds_of(field, shown.type)
     elif isinstance(shown, UnionType):
         for one in shown.types:
-            yield from _bounds(field, one)
+            yield from bounds_of(field, one)
     elif isinstance(shown, StructType):
         for each in shown.fields:
-            yield from _bounds(each.encode_name, each.type)
+            yield from bounds_of(each.encode_name, each.type)
     elif isinstance(shown, IntType | FloatType) and shown.le is not None:
         least = f">{shown.gt:g}" if shown.gt is not None else str(shown.ge)
         yield Bound(field, "seconds" if isinstance(shown, FloatType) else "number", least, int(shown.le))
@@ -273,7 +273,7 @@ def _bounds(field: str, shown: Type) -> Iterator[Bound]:
         of = "characters" if isinstance(shown, StrType) else "items"
         yield Bound(field, of, str(shown.min_length or 0), shown.max_length)
         if isinstance(shown, ListType):
-            for bound in _bounds(field, shown.item_type):
+            for bound in bounds_of(field, shown.item_type):
                 yield bound._replace(of=f"{bound.of} each") if bound.field == field else bound
 
 
