@@ -148,7 +148,7 @@ class Limits:
                 "most": limit.most,
                 "used": used.get(name),
                 "what": limit.what,
-                "when_full": self.declared[self.followed(name, version) or name].when_full,
+                "when_full": limit.when_full,
             }
             for name, limit in self.declared.items()
             if limit.since <= version
