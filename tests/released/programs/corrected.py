@@ -15,6 +15,7 @@ _CUT = "A pipe got the first rows of a list, with no sign of the others. It now 
 _PUBLIC = "Everyone knew the default secret of the Compose files. The nodes now generate one."
 _KEPT = "Default limits dropped dead letters. These limits are now unset."
 _BACKOFF = "A short failure used up all deliveries. An unset `retry_delay` now means the default backoff."
+_OVERRODE = "A client without arguments overrode the settings of its queue. It now follows them."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
@@ -72,6 +73,28 @@ CORRECTED: dict[str, str] = {
         )
         for release in since(first, through="eca1a505")
         for command in commands
+    },
+    **{
+        f"{release}: .{name}": _OVERRODE
+        for first, names in (
+            ("a6f0564", ("mufakat.Client.queue.visibility was", "mufakat.sync.Client.queue.visibility was")),
+            ("a6f0564", ("mufakat.taskiq.MufakatBroker.visibility was",)),
+            ("8ce8e026", ("queue run.--follow-queue is gone",)),
+            ("eca1a505", ("mufakat.Client.queues.visibility was", "mufakat.sync.Client.queues.visibility was")),
+        )
+        for release in since(first, through="eca1a505")
+        for name in names
+    },
+    "8ce8e026.commands: mufakat queue run --follow-queue ": _OVERRODE,
+    "a6f0564.library: a message whose body failed:  was 1, and is 0": _OVERRODE,
+    **{
+        f"{release}: .mufakat.{name}.nack.delay was": _BACKOFF
+        for release in since("a6f0564", through="eca1a505")
+        for name in ("Message", "sync.Message")
+    },
+    **{
+        f"{release}: .queue run.--drain was": "A deploy stopped the running commands, and used up their attempts."
+        for release in since("8ea5b5b5", through="eca1a505")
     },
     "fc3f489: .up.--topology": _REMEMBERED,
     "fc3f489: .up.--port-offset": _REMEMBERED,
