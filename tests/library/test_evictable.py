@@ -95,20 +95,21 @@ async def test_text_is_not_taken_for_true(nowhere):
             await mk.cache().put("k", 1, evictable="false")
 
 
-async def test_older_node_gets_the_write_without_the_field_and_with_the_same_key():
+@pytest.mark.parametrize(("method", "operation"), [("put", "put"), ("put_many", "mput"), ("commit", "commit")])
+async def test_older_node_gets_the_write_without_the_field_and_with_the_same_key(method, operation):
+    arguments, field = (("k", 1), "evictable") if method == "put" else (({"k": 1},), "items[0].evictable")
+
     def respond(asked):
-        if "evictable" in asked.body:
-            return 400, {"reason": "bad_request", "detail": "There is no field `evictable`; valid names are `key`."}
+        if "evictable" in str(asked.body):
+            return 400, {"reason": "bad_request", "detail": f"There is no field `{field}`; valid names are `key`."}
         return {"version": 7}
 
-    async with scripted(cache_put=respond) as (mk, old):
-        assert await mk.cache().put("k", 1, ttl=5, evictable=False) == 7
+    async with scripted(**{f"cache_{operation}": respond}) as (mk, old):
+        await getattr(mk.cache(), method)(*arguments, ttl=5, evictable=False)
 
-    first, second = old.of("cache.put")
-    assert (second.body, second.options["idempotency_key"]) == (
-        {"key": "k", "val": 1, "ttl": 5},
-        first.options["idempotency_key"],
-    )
+    first, second = old.of(f"cache.{operation}")
+    assert second.body.get("items", [second.body]) == [{"key": "k", "val": 1, "ttl": 5}]
+    assert second.options["idempotency_key"] == first.options["idempotency_key"]
 
 
 @pytest.mark.nightly

@@ -8,6 +8,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from .._connection.unsupported import UNKNOWN_FIELD
 from ..errors import Refused
 
@@ -18,8 +20,11 @@ def is_unknown_to_node(error: Refused) -> bool:
     return _UNKNOWN.match(error.detail) is not None
 
 
-def without_evictable(body: Mapping[str, Any]) -> dict[str, Any]:
+def without_evictable(body: Mapping[str, Any] | msgspec.Raw) -> dict[str, Any]:
     """Returns the body of a put, mput or commit without the field."""
+    if isinstance(body, msgspec.Raw):
+        # The items of an mput are already encoded.
+        body = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
     if "items" in body:
         return {**body, "items": [*map(without_evictable, body["items"])]}
     return {name: value for name, value in body.items() if name != "evictable"}
