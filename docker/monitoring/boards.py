@@ -518,7 +518,7 @@ CACHE = Board(
             ),
             Panel(
                 "Limit usage",
-                "At 100%, a new line evicts an old one.",
+                "At 100%, a new line evicts an old one if the policy allows it.",
                 {"{{limit}}": 'max by (limit) (mufakat_limit_used{@, group="cache"} / mufakat_limit)'},
                 "percentunit",
             ),
@@ -541,7 +541,7 @@ CACHE = Board(
             Panel("Watching clients", "They are notified of each change.", {"{{instance}}": "cache_watching{@}"}),
             Panel(
                 "Permanent keys evicted",
-                "Redis strings without an expiry that the default policy had to evict.",
+                "Keys that were meant to stay, but that the policy volatile-first evicted.",
                 {"keys": "max(rate(cache_permanent_evicted_total{@}[rate]))"},
                 "ops",
             ),

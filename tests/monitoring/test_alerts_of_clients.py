@@ -106,7 +106,7 @@ def test_only_limits_that_reject_data_are_reported():
         for name in map(str, range(19)):
             call(world, "/lock/acquire", headers={"Idempotency-Key": name}, key=name, client_id="a", ttl=3600)
             call(world, "/queue/config", queue=name, visibility=5)
-            call(world, "/cache/put", key=name, val=1)
+            call(world, "/cache/put", key=name, val=1, ttl=3600)
         alerts.after(14)
         alerts.after(2, alert("LimitNear", group="lock", limit="holds_max"))
 
@@ -143,6 +143,7 @@ def test_only_the_eviction_of_permanent_keys_is_reported_and_not_again_after_a_r
     with recorded("cache", **WITH_REDIS) as (world, alerts):
         Skipping(world)
         call(world, "/admin/limits", limits={"lines_max": 10})
+        call(world, "/cache/set_eviction", policy="volatile-first")
         for name in map(str, range(20)):
             world.run(redis(world, "n1", "SETEX", name, "3600", "page"))
         alerts.after(1)

@@ -333,7 +333,7 @@ spec:
           expr: max by (cluster) (increase(cache_permanent_evicted_total[15m])) > 0
           labels: {severity: warning}
           annotations:
-            summary: The full cache evicts Redis strings that have no expiry
+            summary: The full cache evicts keys that are no cached copies
             description: An application may lose counters or other data that it expects to stay.
             runbook: docs/operate/alerts.md#mufakatpermanentkeysevicted
             runbook_url: "{{ $externalURL }}/alerts?search=MufakatPermanentKeysEvicted"
