@@ -22,6 +22,12 @@ _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "pyt
 #: Maps a difference, or a prefix of it as the test prints it, to the reason why the change is acceptable.
 CORRECTED: dict[str, str] = {
     **{
+        f'{program}: GET /cache/eviction: .answer.policy was "volatile-first", and is "copies-lru"': (
+            "A full cache evicted values that nobody could compute again. By default, it now evicts only copies."
+        )
+        for program in ("8ce8e026.nodes", "8ea5b5b5.services")
+    },
+    **{
         f'a6f0564.queues: GET /queue/peek queue state: .answer.messages[{number}].expires_in_s was "(number)"': _KEPT
         for number in range(3)
     },
