@@ -180,6 +180,7 @@ def test_only_limits_that_reject_requests_or_lose_data_cause_a_warning(page, is_
         for limits in body["groups"].values():
             for name in limits.keys() & {"queues_max", "lines_max", "dead_bytes_max", "idempotency_keys_max"}:
                 limits[name]["used"] = limits[name]["value"] * 0.8
+                limits[name]["follows"] = None
                 if is_older_release:
                     del limits[name]["when_full"]
                     body.pop("fixed", None)

@@ -125,6 +125,17 @@ def test_largest_queue_is_named_before_sends_fail():
         alerts.after(1)
 
 
+def test_dead_letters_are_reported_before_they_stop_sends():
+    with recorded("queue") as (world, alerts):
+        call(world, "/queue/config", queue="mail", max_bytes=1_000)
+        for _ in range(2):
+            reject_a_message(world, "mail")
+        alerts.after(1, alert("DeadLetters", queue="mail"), alert("DeadLettersFull", limit="max_bytes", queue="mail"))
+
+        call(world, "/queue/config", queue="mail", max_bytes="default")
+        alerts.after(1, alert("DeadLetters", queue="mail"))
+
+
 def test_forgotten_idempotency_keys_are_not_reported_again_when_nodes_replay_their_logs():
     with recorded("lock", MUFAKAT_SNAPSHOT_ENTRIES="100") as (world, alerts):
         Skipping(world)

@@ -281,7 +281,7 @@ async def test_metric_names_the_queue_before_it_stops(served):
 def test_upgrade_keeps_only_a_chosen_group_limit(limits, value):
     def shown():
         limit = log.restored().machine.limits.described({}, log.machine.version)["dead_bytes_max"]
-        return None if limit["follows"] == "disk_bytes_max" and limit["when_full"] == "rejects" else limit["value"]
+        return None if limit["follows"] == "disk_bytes_max" else limit["value"]
 
     log = before_the_upgrade()
     log(SetLimits(tuple(limits.items())))
