@@ -638,7 +638,8 @@ def _full_of_dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Findi
         name, share = queue["queue"], queue["dead_fullness"]
         effect = "so it refuses sends" if share > 1 else "and it refuses sends above 100%"
         what = f"The dead letters of the queue `{name}` use {share:.0%} of their space, {effect}."
-        names, remedies = [name], []
+        names = [name]
+        remedies: list[str] = []
         if queue["dead"]:
             remedies += f"redrive {quote(name)}", f"purge {quote(name)} --state dead"
         if queue["dead_elsewhere"]:
