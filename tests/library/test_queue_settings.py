@@ -79,8 +79,8 @@ async def test_taskiq_follows_the_queue(node, configured):
     await broker.shutdown()
 
 
-async def test_celery_can_follow_the_queue(node, configured):
-    with Connection(url_of(node), transport_options={"visibility_timeout": None}) as connection:
+async def test_celery_follows_the_queue(node, configured):
+    with Connection(url_of(node)) as connection:
         simple = connection.SimpleQueue(configured.name)
         simple.put("task")
         simple.get(timeout=10)

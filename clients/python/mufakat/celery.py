@@ -53,8 +53,6 @@ TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
 if find_spec("celery") is not None:
     import_module("._celery.worker_step", __package__)
 
-#: Default of `visibility_timeout`: the time after which a dead worker loses its tasks.
-VISIBILITY_SECONDS = 30.0
 #: The longest delay and TTL that the cluster accepts. Beyond that, the Celery worker enforces `eta` and expiry.
 TASK_SECONDS_MAX = 366 * 86_400.0
 
@@ -328,7 +326,7 @@ class Transport(virtual.Transport):
         # Move the token into `password`, because kombu and Celery print all other attributes of a connection.
         client.hostname, client.password = self._address, self._token or None
         client.transport_options = {name: value for name, value in more.items() if name != "token"}
-        visibility = more.get("visibility_timeout", VISIBILITY_SECONDS)
+        visibility = more.get("visibility_timeout")
         #: With None, the setting of each queue applies.
         self.visibility: float | None = None if visibility is None else float(visibility)
         self.prefix: str = more.get("name_prefix", "")
