@@ -142,7 +142,7 @@ lint: $(DEV)  ## check the style and the types
 dev: $(DEV)  ## run one node on port 8001, and reload when a file changes
 	@MUFAKAT_NODE_ID=node1 MUFAKAT_GROUPS=lock,queue,cache MUFAKAT_CLUSTER=node1=127.0.0.1:8001 \
 		MUFAKAT_REDIS_PORT=6380 MUFAKAT_DATA_DIR=$${MUFAKAT_HOME:-.mufakat}/dev \
-		$(BIN)/watchfiles "$(BIN)/mufakat serve" common raft services
+		$(BIN)/adev runserver --root . --port 8001 tests/development_node.py
 
 docs: $(DEV)  ## update the generated docs, and build the site in build/site
 	@$(BIN)/python -m docs.tables --write
