@@ -183,6 +183,7 @@ class BackUpDisk(Scenario):
         self.command = ("backup", "--data-dir", self.folder / "data", self.file)
 
     def arrange(self):
+        self.file.unlink(missing_ok=True)
         self.succeed(*self.command, "--group", "lock")
 
     def state(self):
