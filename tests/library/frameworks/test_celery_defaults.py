@@ -247,6 +247,8 @@ def test_cold_shutdown_leaves_a_dead_letter(site, pool):
 
     with site.worker(pool, visibility=3) as worker:
         site.wait_for("start a")
+        # Celery stops only the tasks whose start it has seen, and waits for the others.
+        wait_until(lambda: any((site.app.control.inspect(timeout=10, limit=1).active() or {}).values()))
         worker.stop(signal.SIGQUIT)
         worker.wait(60)
     site.wait_drained()

@@ -92,6 +92,16 @@ def test_requeued_task_keeps_its_place_and_a_countdown_takes_none(app, node, key
         assert "second" == connection.default_channel.basic_get(key).headers["task"]
 
 
+def test_requeued_task_gets_no_backoff(app, node, key):
+    app.send_task("task")
+
+    with Connection(url_of(node)) as connection:
+        for _ in range(4):
+            connection.default_channel.basic_get(key).requeue()
+
+            assert [None] == groups_in(node, key, "ready")
+
+
 @pytest.mark.cluster
 @pytest.mark.nightly
 def test_celery_retry_keeps_the_group_and_other_tasks_do_not_inherit_it(app, node, key, tmp_path):

@@ -10,6 +10,8 @@ when the pool has room for it, because a crash makes a dead letter of each marke
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -27,6 +29,29 @@ def control_starts(consumer: Any) -> None:
         # `max_concurrency` is the upper limit of `--autoscale`. The pool `solo` ignores `--concurrency`.
         consumer.initial_prefetch_count = consumer.controller.max_concurrency or consumer.pool.limit
     consumer.on_task_request = _Starts(consumer).add
+    consumer.on_close = partial(_close_for_reconnect, consumer.on_close, consumer)
+
+
+def _close_for_reconnect(on_close: Callable[[], None], consumer: Any) -> None:
+    """Corrects two faults of Celery 5.5."""
+    pool = consumer.pool
+    # The pool `prefork` forgets its running jobs, so their messages would never be settled.
+    jobs = getattr(pool._pool, "_cache", {})
+    running = {number: job for number, job in jobs.items() if job.accepted()}
+    on_close()
+    jobs.update({number: job for number, job in running.items() if not job.ready()})
+    # The prefetch limit would follow the wrong `num_processes` of the pool `gevent`, and stay at one task.
+    if pool.is_green and pool.num_processes != pool._pool.size:
+        consumer.initial_prefetch_count = pool._pool.size * consumer.prefetch_multiplier
+        consumer._maximum_prefetch_restored = True
+
+
+def _places_of(consumer: Any) -> int:
+    """Returns the number of tasks that the pool can run at once."""
+    pool = consumer.pool
+    # In Celery 5.5, `num_processes` of the pool `gevent` counts only the running tasks.
+    size: int = pool._pool.size if pool.is_green else pool.num_processes
+    return max(size, consumer.controller.max_concurrency or 0)
 
 
 class _Starts:
@@ -67,8 +92,8 @@ class _Starts:
             while self._waiting:
                 self._waiting.popleft().give_back()
             return
-        places = max(self._consumer.controller.max_concurrency or 0, self._consumer.pool.num_processes)
-        for run in [*islice(self._waiting, max(places - len(self._running), 0))]:
+        free = max(_places_of(self._consumer) - len(self._running), 0)
+        for run in [*islice(self._waiting, free)]:
             run.mark(self._advance_soon)
         if self._waiting and self._waiting[0].is_ready:
             self._start(self._waiting.popleft())
