@@ -102,6 +102,10 @@ CORRECTED: dict[str, str] = {
         f"{release}: .queue run.--drain was": "A deploy stopped the running commands, and used up their attempts."
         for release in since("8ea5b5b5", through="eca1a505")
     },
+    **{
+        f'{release}: .serve.--bootstrap was "majority"': "Two empty nodes could start a second, empty cluster."
+        for release in since("8ea5b5b5", through="eca1a505")
+    },
     "fc3f489: .up.--topology": _REMEMBERED,
     "fc3f489: .up.--port-offset": _REMEMBERED,
     "fc3f489: .restore.--topology": _REMEMBERED,
