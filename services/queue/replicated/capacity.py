@@ -112,7 +112,7 @@ class Capacity:
 
     def _check_dead_letters(self, queue: Queue) -> ErrorResult | None:
         usage = dead_letters.exceeded(self._store, queue)
-        return None if usage is None else quota(dead_letters.describe_excess(queue, usage))
+        return None if usage is None else quota(dead_letters.describe_excess(self._store, queue, usage))
 
     def check_dedup_ids(self, ids: Mapping[str, list[str]], version: int) -> ErrorResult | None:
         """Checks the space for new deduplication ids, by queue name. They are stored until `dedup_window` ends."""

@@ -2,13 +2,15 @@
 
 By default, nothing drops a dead letter. So a failing consumer could fill the Raft group, and stop all other queues.
 Therefore a queue refuses new messages while its dead letters exceed its `max_bytes`, or half of a limit for all
-messages. That half includes those in its `dead_letter_queue`. Messages that are already in the queue can still fail.
+messages. Scarce memory counts as such a limit. That half includes those in its `dead_letter_queue`. Messages that are
+already in the queue can still fail.
 """
 
 from shlex import quote
 from typing import NamedTuple
 
 from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
 
 from .limits import CONVERTED_DEAD_BYTES_MIN
@@ -43,6 +45,8 @@ def usages(store: QueueStore, queue: Queue, version: int) -> list[Usage]:
     for name, used in (("disk_bytes_max", size), ("memory_bytes_max", size - large), ("bytes_max", size)):
         if not limits.followed(name, version):
             found.append(Usage(name, used, limits.in_force[name] // 2))
+    if limits.room is not None:
+        found.append(Usage(MEMORY_ROOM, size - large, limits.room.memory_bytes // 2))
     return found
 
 
@@ -56,17 +60,25 @@ def exceeded(store: QueueStore, queue: Queue) -> Usage | None:
     return next((each for each in usages(store, queue, store.version) if each.used > each.allowed), None)
 
 
-def describe_excess(queue: Queue, usage: Usage) -> str:
+def describe_excess(store: QueueStore, queue: Queue, usage: Usage) -> str:
+    """Returns the error text. It names only the commands that would reach some of the dead letters."""
     name, is_own = quote(queue.name), usage.limit == "max_bytes"
-    elsewhere = ""
-    if queue.settings.dead_letter_queue and not is_own:
+    remedies = []
+    if queue.dead_bytes:
+        remedies.append(
+            f"requeue them with `mufakat queue redrive {name}`, remove them with "
+            f"`mufakat queue purge {name} --state dead`"
+        )
+    if sizes_of(store, queue)[0] > queue.dead_bytes and not is_own:
         # The client may not be allowed to see the name of that queue.
-        elsewhere = ", move or purge its `dead_letter_queue`"
+        remedies.append("run `mufakat queue move` or `mufakat queue purge` on its `dead_letter_queue`")
+    if usage.limit == MEMORY_ROOM:
+        growth = "give the nodes more memory"
+    else:
+        growth = f"raise `{usage.limit}` with {'/queue/config' if is_own else '/admin/limits'}"
     return (
         f"the dead letters of the queue `{queue.name}` take {usage.used} bytes, which is more than "
-        f"{'its' if is_own else 'half of'} `{usage.limit}` ({usage.allowed} bytes); requeue them with "
-        f"`mufakat queue redrive {name}`, remove them with `mufakat queue purge {name} --state dead`{elsewhere}, or "
-        f"raise `{usage.limit}` with {'/queue/config' if is_own else '/admin/limits'}"
+        f"{'its' if is_own else 'half of'} `{usage.limit}` ({usage.allowed} bytes); {', '.join(remedies)}, or {growth}"
     )
 
 

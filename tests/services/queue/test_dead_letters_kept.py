@@ -5,7 +5,7 @@ import random
 import pytest
 
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.base.replicated.room import SetRoom
+from mufakat_server.services.base.replicated.room import AMPLE, SetRoom
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, RaiseVersion
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import machine, queries
@@ -88,6 +88,20 @@ def test_scarce_memory_and_disk_drop_no_dead_letter():
     log.advance(DAY)
 
     assert dead_in(log) == 3
+
+
+def test_failing_queue_leaves_half_of_scarce_memory_to_the_others():
+    log = Log("queue")
+    log(RaiseVersion(DEAD_KEPT_SINCE))
+    log(SetRoom(6_000, AMPLE))
+
+    error = fail(log, 99, payload=b"x" * 200)
+
+    assert dead_in(log) == 7 and log(Enqueue("healthy", b"1"))["ok"]
+    assert "half of `memory_room_bytes`" in error["detail"] and "more memory" in error["detail"]
+    assert log.restored()(Enqueue("q", b"1")) == error
+    log(SetRoom(AMPLE, AMPLE))
+    assert log(Enqueue("q", b"1"))["ok"]
 
 
 @pytest.mark.parametrize(
@@ -200,6 +214,7 @@ def test_dead_letter_queue_counts_towards_the_half_and_can_be_moved_back(queue):
     error = fail(queue, 9)
 
     assert stats(queue)["dead_elsewhere"] == 5 and "`dead_letter_queue`" in error["detail"]
+    assert "mufakat queue move" in error["detail"] and "redrive" not in error["detail"], "a redrive would find none"
     assert "failed" not in error["detail"], "the client may not be allowed to see that name"
     assert stats(queue.restored())["dead_fullness"] == stats(queue)["dead_fullness"] > 1
     queue(MoveOn((Step(int(queue(Move("failed", "", 0, 0))["move_id"]), 0, 9),)))
