@@ -73,12 +73,12 @@ def describe_excess(store: QueueStore, queue: Queue, usage: Usage) -> str:
         # The client may not be allowed to see the name of that queue.
         remedies.append("run `mufakat queue move` or `mufakat queue purge` on its `dead_letter_queue`")
     if usage.limit == MEMORY_ROOM:
-        growth = "give the nodes more memory"
+        remedies.append("or give the nodes more memory")
     else:
-        growth = f"raise `{usage.limit}` with {'/queue/config' if is_own else '/admin/limits'}"
+        remedies.append(f"or raise `{usage.limit}` with {'/queue/config' if is_own else '/admin/limits'}")
     return (
         f"the dead letters of the queue `{queue.name}` take {usage.used} bytes, which is more than "
-        f"{'its' if is_own else 'half of'} `{usage.limit}` ({usage.allowed} bytes); {', '.join(remedies)}, or {growth}"
+        f"{'its' if is_own else 'half of'} `{usage.limit}` ({usage.allowed} bytes); {', '.join(remedies)}"
     )
 
 
