@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from contextvars import ContextVar
+from inspect import iscoroutinefunction
 from typing import Any, TypeVar
 
 from taskiq import (
@@ -44,6 +45,7 @@ from ._encoding import NotFinite, check_finite
 from ._taskiq.deliveries import Deliveries, give_back
 from ._taskiq.occurrences import Occurrence, Occurrences
 from ._taskiq.send_once import send_once
+from ._taskiq.threads import Threads
 from ._working.loop_watch import LoopWatch
 from .client import connect
 from .errors import MufakatError
@@ -92,7 +94,8 @@ class MufakatBroker(AsyncBroker):
         self._queue = self._client.queue(queue_name, visibility=visibility)
         self._visibility = visibility
         self._prefetch = prefetch
-        self._deliveries = Deliveries(self._client)
+        self._threads = Threads(self._queue)
+        self._deliveries = Deliveries(self._client, self._threads.on_begun)
 
     async def kick(self, message: BrokerMessage) -> None:
         """Sends a task. A task of a `MufakatScheduler` is skipped if another scheduler has sent it."""
@@ -129,6 +132,7 @@ class MufakatBroker(AsyncBroker):
                 watch.follow(consumer)
                 while True:
                     try:
+                        await self._threads.wait_free()
                         waiting += await consumer.take_to_run(self._prefetch, WAIT_SECONDS)
                     except MufakatError as error:
                         await pause_after(error, self._queue.name, self._client)
@@ -155,9 +159,11 @@ class MufakatBroker(AsyncBroker):
         task = decoded(message, lambda _: self._parse(data), self._client)
         if task is None:
             return None
-        if self.find_task(task.task_name) is None:
+        if (known := self.find_task(task.task_name)) is None:
             self._client.background.start(retry_unknown(message, task.task_name), f"mufakat requeues {message!r}")
             return None
+        if not iscoroutinefunction(known.original_func):
+            self._threads.add(message)
         return data
 
     def _parse(self, data: bytes) -> TaskiqMessage:

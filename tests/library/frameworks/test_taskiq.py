@@ -3,7 +3,9 @@
 import asyncio
 import json
 import signal
+import threading
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any
@@ -122,6 +124,42 @@ async def test_prefetched_tasks_are_requeued_when_the_worker_stops_listening(nod
         assert [0, 0, 0, 0] == [each["deliveries"] for each in ready], "the tasks were never started"
         await task.ack()
     await broker.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("settings", "taken"), [({"per_second": 1_000}, 2), ({"group_per_second": 1_000}, 2), ({"paused": False}, 6)]
+)
+async def test_task_of_a_queue_with_a_rate_does_not_wait_for_a_thread(broker, node, tmp_path, settings, taken):
+    """Waiting tasks could later start at once. Without a rate, `async` tasks must still pass them."""
+    began, go, finish = [], threading.Event(), asyncio.Event()
+
+    @broker.task
+    def hold() -> None:
+        began.append(None)
+        go.wait(30)
+
+    async def reaches(name: str, count: int) -> bool:
+        return (await queue.stats())[name] >= count
+
+    async with connect(node) as client:
+        queue = client.queue(tmp_path.name)
+        await queue.configure(**settings)
+        with ThreadPoolExecutor(2) as threads:
+            receiver = Receiver(broker, threads, max_async_tasks=100, run_startup=False)
+            listening = asyncio.create_task(receiver.listen(finish))
+            try:
+                for _ in range(6):
+                    await hold.kiq()
+                await eventually(lambda: reaches("in_flight", taken))
+                stats = await queue.stats()
+                go.set()
+                await eventually(lambda: reaches("acknowledged_total", 6))
+            finally:
+                go.set()
+                finish.set()
+                await listening
+
+    assert (taken, 6) == (stats["in_flight"], len(began))
 
 
 async def test_worker_that_stops_listening_cancels_its_pending_request():

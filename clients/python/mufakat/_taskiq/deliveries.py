@@ -32,8 +32,11 @@ class _Observed(AckableMessage):
 
 
 class Deliveries:
-    def __init__(self, client: ClientBase) -> None:
+    """Calls `on_begun` with each message and the asyncio task that processes it."""
+
+    def __init__(self, client: ClientBase, on_begun: Callable[[Message[Any], asyncio.Task[Any]], None]) -> None:
         self._client = client
+        self._on_begun = on_begun
         self._unread: set[Message[Any]] = set()
         #: A task with a manual ack may forget its message. The message is then redelivered after its timeout.
         self._read: WeakSet[Message[Any]] = WeakSet()
@@ -48,6 +51,7 @@ class Deliveries:
                 self._read.add(message)
                 if (reader := _current_task()) is not None:
                     reader.add_done_callback(on_reader_done)
+                    self._on_begun(message, reader)
 
         def on_reader_done(task: asyncio.Task[Any]) -> None:
             if not task.cancelled() and (error := task.exception()) is not None:
