@@ -162,7 +162,24 @@ def test_invalid_every_is_a_usage_error(cli, options):
     assert result.exit_code == 2 and "--every" in result.stderr
 
 
-@pytest.mark.parametrize("label", ["15m", "1s", "1h30m", "2 days", "PT15M"])
+@pytest.mark.parametrize(
+    "label",
+    [
+        "15m",
+        "1s",
+        "1h30m",
+        "2 days",
+        "PT15M",
+        "1440min",
+        "86400 sec",
+        "1mo",
+        "2wk",
+        "P1W",
+        "P1DT12H",
+        "*/15",
+        "0 3 * * *",
+    ],
+)
 @pytest.mark.parametrize("words", [("run", "--once"), ("acquire", "--period")])
 def test_duration_is_rejected_as_a_label(cli, key, words, label):
     result = cli("lock", *words, label, key, *["true"] * (words[0] == "run"))

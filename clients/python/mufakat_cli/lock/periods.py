@@ -21,9 +21,11 @@ FORMATS = {"hour": "%Y-%m-%dT%HZ", "day": "%Y-%m-%d", "week": "%G-W%V", "month":
 #: The longest interval of `--every`. A lock remembers its last period for 400 days.
 EVERY_DAYS_MAX = 366
 
+_UNIT_WORD = r"(?:sec|second|min|minute|hr|hour|day|wk|week|mo|month|yr|year)s?"
+#: Also matches ISO 8601 and cron's `*`. Four digits before a single letter may be a year, as in `2027y01m`.
 _LIKE_A_DURATION = re.compile(
-    r"(\d{1,3}(?:[.,]\d+)? ?(?:ms|s|m|h|d|w|y|(?:sec|second|min|minute|hr|hour|day|week|month|year)s?) ?)+"
-    r"|\d+[smh]|PT?(\d+[smhd])+",
+    rf"(\d{{1,3}}(?:[.,]\d+)? ?(?:ms|s|m|h|d|w|y|{_UNIT_WORD}) ?)+|\d+ ?(?:ms|s|m|h|{_UNIT_WORD})"
+    r"|P(T?\d{1,3}[smhdwy])+|PT?(\d+[smhd])+|[\d,/ -]*\*.*",
     re.IGNORECASE,
 )
 
