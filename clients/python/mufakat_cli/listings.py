@@ -16,6 +16,8 @@ from .output import are_numbers, encode, print_table, visible
 Page = Mapping[str, Any]
 #: The headings and the rows of a table.
 Cells = tuple[Sequence[str], Sequence[Sequence[object]]]
+#: Returns the number by which a row is sorted, highest first. None omits the row.
+Rank = Callable[[Mapping[str, Any]], float | None]
 Command = TypeVar("Command", bound=Callable[..., None])
 
 
@@ -27,6 +29,24 @@ def limit_option(on_terminal: int = 100, what: str = "rows") -> Callable[[Comman
 
     text = f"Maximum number of {what}. Default: {on_terminal} on a terminal, otherwise all."
     return click.option("--limit", type=click.IntRange(1), callback=with_default, help=text)
+
+
+def ranked_pages(
+    cluster: Cluster, operation: str, rows: str, limit: int | None, rank: Rank, **fields: Any
+) -> Iterable[Page]:
+    """Like `Cluster.pages`, for a list whose field `sort` can name a number that changes, such as a count.
+
+    A row whose number changes between two pages can be lost or repeated. So a whole list of several pages is read by
+    name, and sorted here.
+    """
+    pages = cluster.pages(operation, rows, limit, **fields)
+    if fields["sort"] is None or fields["after"] or limit is not None:
+        return pages
+    if (first := next(pages))["next"] is None:
+        return [first]
+    whole = cluster.read_pages(operation, rows, None, **fields | {"sort": None})
+    ranked = [(number, row) for row in whole[rows] if (number := rank(row)) is not None]
+    return [whole | {rows: [row for _, row in sorted(ranked, key=lambda each: -each[0])]}]
 
 
 def print_pages(cluster: Cluster, pages: Iterable[Page], rows: str, cells_of: Callable[[Page], Cells]) -> Page:

@@ -12,6 +12,7 @@ from mufakat_cli.connection import Cluster
 from mufakat_cli.errors import NoCluster
 from mufakat_cli.listings import print_pages
 from mufakat_cli.output import print_table
+from mufakat_cli.queue.commands import STATES
 from tests.library.adapters import MUFAKAT
 
 #: More rows than a terminal gets, and more than a page of `peek` or `schedules` has.
@@ -75,6 +76,48 @@ def test_terminal_gets_the_first_rows_and_a_note(cli, filled, monkeypatch, comma
 
     assert 1 + LISTS[command][1] == result.stdout.count("\n")
     assert "More rows are available: --after" in result.stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sort", [*STATES, "dead_letters", "oldest", "running", "bytes"])
+def test_whole_sorted_list_has_the_order_of_a_single_page(cli, filled, monkeypatch, sort):
+    words = ["queue", "list", "--prefix", NAME, "--sort", sort, "--json"]
+    single = json.loads(cli(*words).stdout)["queues"]
+    monkeypatch.setattr("mufakat_cli.connection.PAGE_MAX", 50)
+
+    paged = json.loads(cli(*words).stdout)["queues"]
+
+    names = [[each["queue"] for each in rows] for rows in (single, paged)]
+    assert 1 + COUNT == len(paged)
+    # Each page measures its ages at its own time.
+    assert sorted(names[0]) == sorted(names[1]) if sort == "oldest" else names[0] == names[1]
+
+
+@pytest.mark.long
+def test_sorted_list_has_each_row_once_although_counts_change_between_pages(cli, node, key, monkeypatch):
+    names, read = [f"{key}-{number}" for number in range(4)], Cluster.read
+    for name in names:
+        cli("queue", "send", name, "1")
+
+    def read_and_change(cluster: Cluster, *arguments: Any, **fields: Any) -> dict[str, Any]:
+        page = read(cluster, *arguments, **fields)
+        cluster.ask("queue.purge", queue=names[0])
+        cluster.ask("queue.push", queue=names[-1], payload=1)
+        return page
+
+    monkeypatch.setattr("mufakat_cli.connection.PAGE_MAX", 2)
+    monkeypatch.setattr(Cluster, "read", read_and_change)
+
+    listed = json.loads(cli("queue", "list", "--prefix", key, "--sort", "ready", "--json").stdout)
+
+    assert [names[3], names[1], names[2], names[0]] == [each["queue"] for each in listed["queues"]]
+
+
+def test_whole_list_of_locks_with_waiters_omits_the_others(cli, monkeypatch):
+    a, b, c = ({"key": key, "queue_length": length} for key, length in (("a", 1), ("b", 0), ("c", 2)))
+    serve(monkeypatch, {"locks": [c], "next": "2.c"}, {"locks": [a, b], "next": "b"}, {"locks": [c], "next": None})
+
+    assert [c, a] == json.loads(cli("lock", "list", "--sort", "waiting", "--json").stdout)["locks"]
 
 
 @pytest.mark.long

@@ -23,7 +23,7 @@ from ..advice import suggest
 from ..commands import ServiceCommands
 from ..connection import Cluster, merged, with_cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NoCluster, NotFound
-from ..listings import Cells, Page, limit_option, print_pages
+from ..listings import Cells, Page, limit_option, print_pages, ranked_pages
 from ..output import NONE, draw, note, print_table, seconds, visible
 from ..values import Seconds, command_of
 from .acquiring import acquire_and_print
@@ -240,7 +240,8 @@ def list_command(cluster: Cluster, limit: int | None, **filters: Any) -> None:
             )
         return ("KEY", "OWNER", "MODE", "TOKEN", "TIME LEFT", "WAITING"), rows
 
-    print_pages(cluster, cluster.pages("lock.list", "locks", limit, **filters), "locks", cells_of)
+    pages = ranked_pages(cluster, "lock.list", "locks", limit, lambda lock: lock["queue_length"] or None, **filters)
+    print_pages(cluster, pages, "locks", cells_of)
 
 
 @command.command("graph")

@@ -18,7 +18,7 @@ from ..advice import suggest
 from ..commands import ServiceCommands
 from ..connection import Cluster, with_cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NotFound
-from ..listings import Cells, Page, limit_option, print_pages
+from ..listings import Cells, Page, limit_option, print_pages, ranked_pages
 from ..output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible, warn
 from ..values import HELP, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 from .admin import ADMINISTRATION, STATES, absent, stats_of
@@ -473,7 +473,15 @@ def list_command(cluster: Cluster, limit: int | None, **filters: Any) -> None:
         ]
         return ("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "SIZE", ""), rows
 
-    print_pages(cluster, cluster.pages("queue.list", "queues", limit, **filters), "queues", cells_of)
+    pages = ranked_pages(cluster, "queue.list", "queues", limit, lambda each: _rank(each, filters["sort"]), **filters)
+    print_pages(cluster, pages, "queues", cells_of)
+
+
+def _rank(queue: Page, sort: str) -> float:
+    if sort == "dead_letters":
+        return float(queue["dead"] + queue["dead_elsewhere"])
+    number = queue[{"oldest": "oldest_age_s", "running": "oldest_running_s"}.get(sort, sort)]
+    return -1.0 if number is None else float(number)
 
 
 #: What applies while one of these settings is unset.
