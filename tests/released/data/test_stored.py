@@ -28,6 +28,8 @@ OF_THAT_MOMENT = {"waiters", "queue_length", "state", "node"}
 MAY_GROW = {"bytes", "max_bytes"}
 #: The tolerance for time fields, in seconds.
 SLACK_S = 60
+#: The queue settings that log version 19 unsets, with their earlier defaults.
+OLD_DEFAULTS = {"max_dead": 100_000, "max_dead_bytes": 64 << 20, "dead_ttl": 14 * 86_400, "retry_delay": 0}
 
 Folder = tuple[Path, dict[str, Any]]
 
@@ -62,6 +64,19 @@ def differences(then: Any, now: Any, path: str = "") -> Iterator[str]:
         yield f"{path}: {then} became {now}"
 
 
+def apply_new_defaults(then: dict[str, Any]) -> None:
+    """Changes a recorded picture as the upgrade does. Settings with other values than the old defaults stay."""
+    for queue, stats in then["queues"].items():
+        settings = stats["settings"]
+        unset = {name: None for name, default in OLD_DEFAULTS.items() if settings.get(name) == default}
+        settings |= unset
+        if "retry_delay" in unset and settings["retry_delay_max"] == HOUR:
+            settings["retry_delay_max"] = 300
+        if "dead_ttl" in unset:
+            for message in then["messages"][f"{queue} dead"]:
+                message["expires_in_s"] = None
+
+
 def check_redis(world: World, recorded: list[tuple[str, Any]]) -> None:
     replies = redis_replies(world, [command for command, _ in recorded])
     for (command, then), now in zip(recorded, replies, strict=True):
@@ -79,6 +94,7 @@ def check_whole(folder: Path, state: dict[str, Any]) -> None:
             assert list(differences(exceptions, asked(world, "/queue/exceptions", queue=queue))) == []
         now = picture(lambda path, **query: asked(world, path, **query))
         then = {name: state[name] for name in now}
+        apply_new_defaults(then)
         again = [(answer, asked(world, path, body, key)) for path, body, key, answer in state["keyed"]]
 
         assert list(differences(then, now)) == []
