@@ -17,6 +17,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 LOCK, MESSAGE = {"key": "@lock", "client_id": "c"}, {"msg_id": "#message"}
 RESTORE = {"group": "lock", "life": "r06449c1d2e3f00-9c0d1e77a1b2"}
+#: Any token may send an outdated receipt, because it has no effect. So the test inserts the current one.
+DELIVERY = MESSAGE | {"receipt": "RECEIPT"}
 ITEM = {"key": "@key", "val": 1, "tags": ["@tag"]}
 
 #: The required role, and requests that together use every field with a name or an id.
@@ -78,9 +80,9 @@ REQUESTS = {
         {"messages": ["#message", MESSAGE]},
     ),
     "queue.ack_batch": ("client", {"messages": ["#message", MESSAGE]}),
-    "queue.nack": ("client", MESSAGE | {"receipt": "1"}),
-    "queue.extend": ("client", MESSAGE | {"receipt": "1"}),
-    "queue.reject": ("client", MESSAGE | {"receipt": "1"}),
+    "queue.nack": ("client", DELIVERY),
+    "queue.extend": ("client", DELIVERY),
+    "queue.reject": ("client", DELIVERY),
     "queue.cancel": ("client", {"msg_ids": ["#message"]}),
     "queue.config": ("client", {"queue": "@configured", "dead_letter_queue": "@dead"}),
     "queue.redrive": ("admin", {"queue": "@q"}),
@@ -136,13 +138,14 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
     operation = OPERATIONS.by_name[name]
     protocols = [site.http] * bool(operation.at.path) + [site.stream] * (operation.kind is not Kind.FILE)
     is_cluster_wide = name.startswith("admin.") or name in ("node.metrics", "cache.set_eviction")
-    found, expected = {}, {}
+    found, expected, delivery = {}, {}, {"receipt": ""}
 
     async def new_id(kind, prefix):
         if kind == "move":
             return (await site.ask(ADMIN, "queue.move", queue=f"{prefix}empty"))["move_id"]
         await site.ask(ADMIN, "queue.push", queue=f"{prefix}flight", payload=1)
-        return (await site.ask(ADMIN, "queue.deq", queue=f"{prefix}flight"))["msg_id"]
+        delivery.update(await site.ask(ADMIN, "queue.deq", queue=f"{prefix}flight"))
+        return delivery["msg_id"]
 
     for text in map(json.dumps, requests):
         for prefixes, user, send in product(variants(text), USERS, protocols):
@@ -155,6 +158,7 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
                 expected[case] = FAILING.get(name, 200)
             if name == "queue.consume":
                 await site.ask(ADMIN, "queue.push", queue=f"{prefixes[0]}flight", payload=1)
-            found[case], _ = await send(user, name, json.loads(await filled(text, prefixes, new_id)))
+            body = (await filled(text, prefixes, new_id)).replace("RECEIPT", delivery["receipt"])
+            found[case], _ = await send(user, name, json.loads(body))
 
     assert found == expected

@@ -154,6 +154,9 @@ CORRECTED_SETTINGS: dict[str, str] = {
     ".settings.retry_delay_max was 3600.0, and is 300.0": _BACKOFF,
 }
 
+#: These programs expect a full cache to evict a value that is no copy. Their test first takes the upgrade step.
+NEED_EARLIER_EVICTION = ("a6f0564.streams",)
+
 _OWN = "The library calls it itself."
 
 #: Names of `a6f0564` that no program can use, as the test prints them, with the reason.

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+import mufakat
 from mufakat.testing import simulated_cluster
 from mufakat_cli.commands import AllCommands, installed_server
 from mufakat_server.services.operations.catalogue import OPERATIONS
@@ -21,7 +22,7 @@ from mufakat_server.services.protocols.http.openapi.document import document
 from tests import released
 from tests.cluster.tools import free_port_offset
 from tests.released.programs import lists
-from tests.released.programs.corrected import CORRECTED, CORRECTED_SETTINGS, UNUSED
+from tests.released.programs.corrected import CORRECTED, CORRECTED_SETTINGS, NEED_EARLIER_EVICTION, UNUSED
 from tests.released.programs.forked import Forked
 from tests.released.programs.playing import (
     FOLDER,
@@ -79,7 +80,13 @@ def compare(program: ModuleType, told: list[Line]) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("program", ALONE, ids=name_of)
 def test_async_program_gets_the_recorded_results(program: ModuleType) -> None:
+    async def choose_eviction() -> None:
+        async with mufakat.connect(nodes.addresses) as client:
+            await client.ask("cache.set_eviction", {"policy": "volatile-first"})
+
     with simulated_cluster() as nodes:
+        if name_of(program) in NEED_EARLIER_EVICTION:
+            nodes.run(choose_eviction())
         compare(program, nodes.run(play_alone(program, nodes.addresses)))
 
 

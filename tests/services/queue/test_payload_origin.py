@@ -30,9 +30,10 @@ def keep_only_payload_files(backlog, name):
 
 
 def create_new_group(backlog, names):
-    """Wipes and restarts these nodes. The other nodes must be stopped or cut off."""
+    """Wipes and restarts these nodes. The other nodes must be stopped or cut off, so the default would wait."""
     for name in names:
         backlog.world.nodes[name].lose_disk()
+        backlog.world.nodes[name].variables["MUFAKAT_BOOTSTRAP"] = "majority"
     for name in names:
         backlog.world.nodes[name].start()
     backlog.world.until(lambda: backlog.world.leader("queue"), 60, "a new group has a leader")

@@ -47,7 +47,7 @@ ROWS = [
     group_limit("lock", "waiters_per_key_max", 3, waiting(_wait_for_lock)),
     group_limit("lock", "waiters_max", 3, waiting(_wait_for_lock)),
     group_limit("lock", "listeners_max", 3, waiting(partial(_wait_for_lock, owner="patient"))),
-    group_limit("lock", "bytes_max", MIB, partial(hold, value="é" * 2_000)),
+    group_limit("lock", "bytes_max", 100_000, partial(hold, value="é" * 2_000)),
     fixed(
         "lock",
         "period_bytes_max",
