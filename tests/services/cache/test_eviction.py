@@ -221,7 +221,7 @@ def test_random_commands_evict_in_the_order_of_the_policy_also_after_a_restore(m
     monkeypatch.setattr(large_commits, "SETTLED_PER_ENTRY_MAX", 1)
     rng, limits, compared = random.Random(seed), {"lines_max": 16, "bytes_max": 9000}, 0
     log = cache(**limits)
-    for _ in range(500):
+    for _ in range(700):
         machine, twin = log.machine, log.restored(**limits)
         command = random_command(rng, machine.store.large)
         is_quiet, order = machine.store.large is None and not is_over(machine.store), eviction_order(machine)
