@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 from typing import Any
 
-from tests.simulation.limits.client import API, HTTP, REDIS, Client
+from tests.simulation.limits.client import API, HTTP, REDIS, STREAM, Client
 from tests.simulation.limits.pressures import (
     INVALID,
     KIB,
@@ -152,7 +152,7 @@ ROWS = [
     fixed("cache", "removals_max", f"{_T}.removals.GENERATION_KEYS_MAX", 2, _remove, WITH_REDIS, ""),
     fixed("cache", "reply_bytes_max", f"{_T}.kept_replies.REPLIES_BYTES_MAX", 1, put, (REDIS,), ""),
     fixed("cache", "node_watch_history_max", f"{_FEED}.HISTORY_MAX", 2, partial(watch, then=put), API, None),
-    fixed("cache", "node_watch_buffer_max", f"{_FEED}.BUFFER_MAX", 4, partial(watch, then=put), API, ""),
+    fixed("cache", "node_watch_buffer_max", f"{_FEED}.BUFFER_MAX", 4, partial(watch, then=put), (STREAM,), ""),
     fixed("cache", "node_watch_characters_max", f"{_FEED}.KEY_CHARACTERS_MAX", 20, partial(watch, then=put), API, ""),
     fixed("cache", "node_removals_max", "cache.local.coherence.REMOVED_MAX", 1, _remove, WITH_REDIS, ""),
     Pressure(

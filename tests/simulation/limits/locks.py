@@ -61,7 +61,7 @@ ROWS = [
         "lock.local.watching.BUFFERED_MAX",
         4,
         partial(watch, then=_change_holder),
-        API,
+        (STREAM,),
         "",
     ),
     fixed("lock", "node_deadlocks_max", "lock.local.recent_deadlocks.REMEMBERED_MAX", 1, _deadlock, API, "deadlock"),

@@ -89,6 +89,8 @@ async def push(client, pressure, constants):
     missed = []
     for protocol in client.random.sample(pressure.protocols, len(pressure.protocols)):
         client.errors[protocol].clear()
+        for each in () if pressure.error else constants.values():
+            each.is_reached = False
         for number in range(1, STEPS_MAX + 1):
             await pressure.step(client, protocol)
             if number >= STEPS_MIN and await is_reached(client, pressure, protocol, constants):
