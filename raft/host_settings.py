@@ -7,7 +7,7 @@ from random import Random
 from time import perf_counter, process_time
 from typing import Generic, NamedTuple
 
-from mufakat_server.common import clock
+from mufakat_server.common import clock, lookups
 from mufakat_server.common.net.tls import Tls
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.common.settings.config import Settings
@@ -71,7 +71,7 @@ class GroupSettings(Generic[StateMachineT]):
 
 @dataclass(frozen=True, slots=True)
 class HostEnvironment:
-    """The clocks, randomness, files and threads of a host. The defaults use the real system."""
+    """The clocks, randomness, files, threads and name server of a host. The defaults use the real system."""
 
     #: The clock for leases and timeouts, in milliseconds.
     clock_ms: clock.Clock = clock.now_ms
@@ -91,6 +91,8 @@ class HostEnvironment:
     files: Files = RealFiles()  # noqa: RUF009 - it has no state
     #: Threads for blocking disk I/O.
     threads: Threads = SYSTEM_THREADS
+    #: Asks the name server for the addresses of another node.
+    look_up: lookups.LookUp = lookups.look_up
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
