@@ -171,7 +171,7 @@ class Version0LockMachine(LockMachine):
             return self.state.full("overloaded", "waiters_max")
         waiter = new_waiter(context, command)
         if tables.holds_or_waits(waiter.owner) and not self._already_waits(waiter):
-            search = Search(tables.locks, tables.waits, context.time_ms)
+            search = Search(tables.locks, tables.waits, context.time_ms, context.version)
             # Search the whole wait-for graph, because `fc3f489` has no step limit.
             search.steps_max = maxsize
             cycle = search.find_cycle(waiter)

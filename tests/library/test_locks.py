@@ -273,7 +273,7 @@ async def test_timeout_names_the_holders_of_slots_or_their_different_count(mk, o
         with pytest.raises(mufakat.LockTimeout, match="is held by test-"):
             await other.lock(key, slots=3, wait=0).acquire()
         for wait in (0, 0.05):
-            with pytest.raises(mufakat.LockTimeout, match="held with 3 `slots`, and you asked with 5"):
+            with pytest.raises(mufakat.LockTimeout, match="with 5 `slots`, but a holder asked with 3"):
                 await other.lock(key, slots=5, wait=wait).acquire()
 
 

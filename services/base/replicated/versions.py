@@ -21,7 +21,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 19
+KNOWN = 20
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -153,6 +153,10 @@ DEAD_KEPT_SINCE = 19
 #: Cache: the default policy evicts only copies. `Put.is_copy`, `PutMany.copies` and
 #: `ConditionalWrite.copies` mark them.
 COPIES_SINCE = 19
+
+# Version 20.
+#: Lock: requests with different `slots` share a semaphore, and the lowest value applies. Before, they take turns.
+MIXED_SLOTS_SINCE = 20
 
 
 class UnknownCommand(ValueError):

@@ -9,7 +9,8 @@ each new waiter therefore keeps the graph acyclic. A request that would close a 
 ahead of other waiters avoids the cycle (module `reordering`).
 
 A cycle through a lock with slots (a semaphore) is not always a deadlock, because a holder outside the cycle can free
-a slot. For such a cycle, the search also checks whether the requester would really wait forever.
+a slot. For such a cycle, the search also checks whether the requester would really wait forever. In that check, only
+the holders that cannot release limit the number of slots.
 
 The search visits at most `STEPS_MAX` holders and waiters. If it needs more, the request is rejected, because it
 might close an undetected cycle.
@@ -62,11 +63,15 @@ class GraphTooLarge(Exception):
 class Search:
     """One search for a cycle, made before an owner joins a wait list."""
 
-    def __init__(self, locks: TextDict[Lock], waits: Mapping[str, Mapping[str, Waiter]], now_ms: int) -> None:
+    def __init__(
+        self, locks: TextDict[Lock], waits: Mapping[str, Mapping[str, Waiter]], now_ms: int, version: int
+    ) -> None:
         self._locks = locks
         self._waits = waits
         #: The search ignores holds and requests that have expired by this time but are not removed yet.
         self._now_ms = now_ms
+        #: The log version, which decides whether holders admit a request.
+        self.version = version
         self._looked: Looked = {}
         #: True if the search has met a waiter for slots. A cycle is then not proof of a deadlock.
         self._has_choice = False
@@ -183,7 +188,7 @@ class Search:
         for waiter in wait_list:
             self.spend(1)
             conflicts = _conflicts_with_all(waiter)
-            if all_blocked or (conflicts and has_blocked_ahead) or not blocking.admits(waiter):
+            if all_blocked or (conflicts and has_blocked_ahead) or not blocking.admits(waiter, self.version):
                 yield waiter.owner
             if waiter.owner in remaining:
                 has_blocked_ahead, all_blocked = True, all_blocked or conflicts or bool(waiter.also)

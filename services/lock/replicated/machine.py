@@ -13,9 +13,9 @@ work that must run only once; a release can mark it as done. Each of these rules
 - If a holder requests the lock again, it gets the same fencing token, and the request's ttl (if any) starts now.
 - A shared hold cannot be upgraded. The owner's exclusive request fails with `locked`, or with `deadlock` if the
   request would wait.
-- An owner also conflicts with its own hold or waiter if it requests a different period or different slots.
-- A semaphore request states the total number of slots, and conflicts with any request that states another total or
-  none. So if one client says 3 and another says 5, they take turns: neither limit is exceeded, and neither starves.
+- A semaphore request states the total number of slots, and conflicts with shared and exclusive requests. The lowest
+  total among the holders and the request applies. So no client's limit is exceeded while it holds the lock.
+- An owner also conflicts with its own hold or waiter if it requests a different period or a lower total of slots.
 - After a period is done, waiting and new requests for that period get the result `done` instead of the lock. A key
   remembers only its last done period. Current shared holders keep the lock.
 - Every grant, even a shared one, gets a unique fencing token that is higher than all earlier tokens. The log index
@@ -36,7 +36,7 @@ from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.room import Footprint
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, MIXED_SLOTS_SINCE
 
 from . import graph_view, queries, retries
 from .cancelling import cancel, drop_waiters
@@ -69,7 +69,7 @@ from .results import (
 )
 from .state import LockState
 from .tables import NEVER_MS
-from .wait_lists import hold_in, hold_of, is_waited_for, live_waiter, lock_of, refresh, serve, sweep
+from .wait_lists import defer_admitted, hold_in, hold_of, is_waited_for, live_waiter, lock_of, refresh, serve, sweep
 from .waiters import add_waiter, ask_again, give_up_other_place, join, new_waiter, refuse_deadlock
 
 #: A command may share a log entry with others only if its key has at most this many waiters. With up to 8 commands
@@ -151,6 +151,11 @@ class LockMachine:
         """Log version 0 overrides this method."""
         sweep(self.state, context, has_command=has_command)
 
+    def on_raised(self, before: int, version: int) -> None:
+        """Adapts the state to a higher log version."""
+        if before < MIXED_SLOTS_SINCE <= version:
+            defer_admitted(self._tables, version)
+
     def can_batch(self, command: Command) -> bool:
         """Returns True if the command may share a log entry with other commands. An `Acquire` that can wait needs its
         own entry, because the wait list is ordered by log index. See also `SHORT_WAIT_LIST`."""
@@ -186,13 +191,13 @@ class LockMachine:
     # Commands
 
     def _acquire(self, context: ApplyContext, command: Acquire) -> AcquireResult:
-        state, tables = self.state, self._tables
+        state, tables, version = self.state, self._tables, context.version
         if command.owner in tables.waits:
             give_up_other_place(state, context, command)
         is_known = command.key in tables.locks.parts[hash(command.key) & PART_MASK]
         lock = lock_of(state, context, command.key) if is_known else None
         hold = None if lock is None else hold_in(tables, lock, command.owner)
-        if hold is not None and (hold.exclusive or not command.exclusive) and not _differs_from_hold(hold, command):
+        if hold and (hold.exclusive or not command.exclusive) and not _differs_from_hold(hold, command, version):
             if command.value not in ("", hold.value):
                 hold = tables.change_value(hold, command.value)
             return self._ask_again(context, hold, command)
@@ -204,9 +209,9 @@ class LockMachine:
             if tables.periods.bytes >= periods_max and command.key not in tables.periods:
                 return full("quota", "period_bytes_max", periods_max)
         if lock is not None:
-            if hold is not None or is_waited_for(tables, context, lock, command) or not lock.admits(command):
+            if hold is not None or is_waited_for(tables, context, lock, command) or not lock.admits(command, version):
                 if command.wait_ms <= 0:
-                    return queries.refusal("locked", lock, context.time_ms, _advice(lock, hold, command))
+                    return queries.refusal("locked", lock, context.time_ms, _advice(lock, hold, command, version))
                 return self._wait(context, command, lock)
             if lock.holder_count >= state.limit["holders_per_key_max"]:
                 return state.full("quota", "holders_per_key_max")
@@ -228,8 +233,8 @@ class LockMachine:
     def _wait(self, context: ApplyContext, command: Acquire, lock: Lock) -> AcquireResult:
         waiter = live_waiter(self.state, context, command.key, command.owner)
         hold = lock.hold_of(command.owner)
-        is_other = waiter is not None and (waiter.also or _period_and_slots(waiter) != _period_and_slots(command))
-        if is_other or (hold and _differs_from_hold(hold, command)):
+        is_other = waiter is not None and _differs_from_waiter(waiter, command, context.version)
+        if is_other or (hold and _differs_from_hold(hold, command, context.version)):
             # The owner would wait for itself. The deadlock detection ignores periods and would miss this.
             return refuse_deadlock(context, [new_waiter(context, command)])
         if waiter is not None and (waiter.exclusive or not command.exclusive):
@@ -410,26 +415,33 @@ class LockMachine:
         return self._tables.seen(self._tables.locks.get(key))
 
 
-def _period_and_slots(asked: Acquire | Waiter) -> tuple[str, int, int]:
-    """Returns the fields that must be equal in all requests of one waiter."""
-    return asked.period, asked.slots, asked.take
+def _covers_slots(own: Hold | Waiter, command: Acquire, version: int) -> bool:
+    """Returns True if the owner's hold or waiter keeps the limit `slots` of its new request. A lower limit is an
+    upgrade: it could block other waiters, and so close a cycle that no search has checked."""
+    return own.slots == command.slots or (0 < own.slots < command.slots and version >= MIXED_SLOTS_SINCE)
 
 
-def _differs_from_hold(hold: Hold, command: Acquire) -> bool:
+def _differs_from_waiter(waiter: Waiter, command: Acquire, version: int) -> bool:
+    """Returns True if the command cannot share the owner's waiter, whatever its mode."""
+    is_same = not waiter.also and (waiter.period, waiter.take) == (command.period, command.take)
+    return not (is_same and _covers_slots(waiter, command, version))
+
+
+def _differs_from_hold(hold: Hold, command: Acquire, version: int) -> bool:
     """Returns True if the command names another period than the hold. For a shared hold, also returns True if the
-    command has another total of slots (`slots`), or asks for more slots (`take`) than the hold has."""
+    hold does not keep the command's limit (`slots`), or has fewer slots than the command asks for (`take`)."""
     if command.period not in ("", hold.period):
         return True
-    return not hold.exclusive and (command.slots != hold.slots or command.take > hold.take)
+    return not hold.exclusive and (not _covers_slots(hold, command, version) or command.take > hold.take)
 
 
-def _advice(lock: Lock, hold: Hold | None, command: Acquire) -> str:
-    """Returns advice for a rejected request if waiting would not help: the owner's own hold blocks the request, or
+def _advice(lock: Lock, hold: Hold | None, command: Acquire, version: int) -> str:
+    """Returns advice for a rejected request if the cause is not obvious: the owner's own hold blocks the request, or
     the holders use a different number of slots. Otherwise returns ""."""
     if hold is None:
-        return queries.slots_advice(lock, command.slots)
+        return queries.slots_advice(lock, command.slots, version)
     if command.period not in ("", hold.period):
         return OTHER_PERIOD
-    if _differs_from_hold(hold, command):
+    if _differs_from_hold(hold, command, version):
         return OTHER_SLOTS
     return "You hold this lock in shared mode yourself; release it before you ask for the exclusive mode."

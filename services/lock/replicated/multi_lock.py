@@ -35,7 +35,7 @@ def acquire_many(state: LockState, context: ApplyContext, command: AcquireMany) 
     if len(holds) == len(waiters) and all(map(_covers, holds, waiters)):
         return _ask_again_all(state, context, holds, command)
     if holds or any(
-        lock is not None and (is_waited_for(tables, context, lock, each) or not lock.admits(each))
+        lock is not None and (is_waited_for(tables, context, lock, each) or not lock.admits(each, context.version))
         for lock, each in zip(locks, waiters, strict=True)
     ):
         if command.wait_ms <= 0:

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import NotRequired, TypedDict
 
 from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.versions import MIXED_SLOTS_SINCE
 
 from .records import MODES, Hold, Lock, Waiter
 from .results import AcquireResult, HolderRow, ModeName, OwnerRow, SlotFields
@@ -113,12 +114,12 @@ def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> A
     return result
 
 
-def refusal_of(tables: LockTables, reason: str, key: str, slots: int = 0) -> AcquireResult:
-    """Returns the result of an acquire of `key` that was not granted. See `refusal`."""
+def refusal_of(tables: LockTables, reason: str, key: str, slots: int = 0, version: int = 0) -> AcquireResult:
+    """Returns the result of an acquire of `key` that was not granted. See `refusal` and `slots_advice`."""
     lock = tables.locks.get(key)
     if lock is not None and (first := lock.first) is not None and tables.has_expired(first):
         lock = tables.seen(lock)
-    return refusal(reason, lock, tables.time_ms, slots_advice(lock, slots))
+    return refusal(reason, lock, tables.time_ms, slots_advice(lock, slots, version))
 
 
 def refusal_of_all(tables: LockTables, reason: str, wanted: tuple[tuple[str, bool], ...]) -> AcquireResult:
@@ -143,12 +144,19 @@ def blocking_key(tables: LockTables, wanted: tuple[tuple[str, bool], ...]) -> st
     return first_contended or wanted[0][0]
 
 
-def slots_advice(lock: Lock | None, slots: int) -> str:
-    """Returns advice if the request and the holders disagree on the semaphore's size (`slots`), otherwise ""."""
-    held_with = 0 if lock is None or lock.first is None else lock.first.slots
+def slots_advice(lock: Lock | None, slots: int, version: int) -> str:
+    """Returns advice if the holders' value of `slots` is a reason for the rejection, otherwise "". Stored results
+    contain these texts, so they must not change."""
+    held_with = 0 if lock is None else lock.slots
     if not held_with or not slots or held_with == slots:
         return ""
-    return f"It is held with {held_with} `slots`, and you asked with {slots}: say the same number everywhere."
+    if version < MIXED_SLOTS_SINCE:
+        return f"It is held with {held_with} `slots`, and you asked with {slots}: say the same number everywhere."
+    if held_with > slots:
+        return ""
+    return (
+        f"You asked with {slots} `slots`, but a holder asked with {held_with}. That limit applies until it releases."
+    )
 
 
 def status(key: str, lock: Lock | None) -> StatusResult:

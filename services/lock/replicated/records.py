@@ -13,6 +13,8 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from mufakat_server.services.base.replicated.versions import MIXED_SLOTS_SINCE
+
 from .commands import Acquire
 from .results import ModeName
 
@@ -41,7 +43,7 @@ class Hold(Struct, frozen=True, gc=False):
     unheard: tuple[str, ...] = ()
     #: A label, such as a date, for work that must run only once. "" if the request had no period.
     period: str = ""
-    #: For a semaphore: the total number of slots, and the number that this hold uses. Otherwise 0 and 1.
+    #: For a semaphore: the limit for all holders, and the number of slots that this hold uses. Otherwise 0 and 1.
     slots: int = 0
     take: int = 1
     #: Text for other clients, such as the holder's address.
@@ -85,7 +87,7 @@ class Waiter(Struct, frozen=True, gc=False):
     arrived_index: int
     #: The requests in order of arrival. Never empty.
     listeners: tuple[Listener, ...] = ()
-    #: These three fields have the same meaning as in `Hold`. All requests of a waiter have the same values.
+    #: These three fields have the same meaning as in `Hold`. They are the values of the first request.
     period: str = ""
     slots: int = 0
     take: int = 1
@@ -144,16 +146,29 @@ class Lock(Struct, eq=False):
     queue: OrderedDict[str, Waiter] | None = None
     #: The number of slots that the holders use together.
     taken: int = 0
+    #: For a semaphore: the number of holders in `more`, by their value of `slots`. No count is zero.
+    more_slots: dict[int, int] | None = None
 
-    def admits(self, asked: Acquire | Waiter) -> bool:
-        """Returns True if no holder blocks the request. Checking the first holder is enough, because all holders
-        use the lock in the same way: exclusive, shared, or with the same total number of slots."""
+    def admits(self, asked: Acquire | Waiter, version: int) -> bool:
+        """Returns True if no holder blocks the request in this log version. All holders use the lock in the same way
+        as the first: exclusive, shared, or as a semaphore."""
         first = self.first
         if first is None:
             return True
-        if asked.exclusive or first.exclusive or asked.slots != first.slots:
+        if asked.exclusive or first.exclusive:
             return False
-        return not first.slots or self.taken + asked.take <= first.slots
+        if not asked.slots or not first.slots:
+            return asked.slots == first.slots
+        if asked.slots != first.slots and version < MIXED_SLOTS_SINCE:
+            return False
+        return self.taken + asked.take <= min(asked.slots, self.slots)
+
+    @property
+    def slots(self) -> int:
+        """The lowest `slots` among the holders, or 0 if the lock is not held as a semaphore."""
+        if self.first is None:
+            return 0
+        return min(self.first.slots, *self.more_slots) if self.more_slots else self.first.slots
 
     def hold_of(self, owner: str) -> Hold | None:
         if self.first is not None and self.first.owner == owner:
@@ -176,6 +191,8 @@ class Lock(Struct, eq=False):
         if self.more is None:
             self.more = {}
         self.more[hold.owner] = hold
+        if hold.slots:
+            self._count_slots(hold.slots, 1)
 
     def replace(self, hold: Hold) -> None:
         """Replaces a hold with a newer record of the same grant."""
@@ -195,18 +212,27 @@ class Lock(Struct, eq=False):
             self.first = None
             return
         if first is None or first.token != hold.token:
-            del more[hold.owner]
+            left = more.pop(hold.owner)
         else:
-            self.first = more.pop(next(iter(more)))
+            left = self.first = more.pop(next(iter(more)))
+        if left.slots:
+            self._count_slots(left.slots, -1)
         if not more:
             self.more = None
+
+    def _count_slots(self, slots: int, by: int) -> None:
+        counts = self.more_slots or {}
+        counts[slots] = counts.get(slots, 0) + by
+        if not counts[slots]:
+            del counts[slots]
+        self.more_slots = counts or None
 
     def remove_all(self, holds: Sequence[Hold]) -> None:
         if len(holds) < self.holder_count:
             for hold in holds:
                 self.remove(hold)
         else:
-            self.first, self.more, self.taken = None, None, 0
+            self.first, self.more, self.taken, self.more_slots = None, None, 0, None
 
     @property
     def holder_count(self) -> int:

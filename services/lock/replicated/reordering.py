@@ -44,6 +44,7 @@ class Reordering:
         self._tables = tables
         self._request = request
         self._spend = search.spend
+        self._version = search.version
         #: Owner -> its wait list entries. Contains only the requester and its blockers.
         self._waiters: dict[str, list[Waiter]] = {}
         #: Key -> a temporary `Lock` with only the holds of the owners in `_waiters`. A holder that waits for nothing
@@ -79,7 +80,7 @@ class Reordering:
         while pending:
             waiter = pending.pop()
             lock = tables.locks.get(waiter.key)
-            if lock is None or lock.admits(waiter):
+            if lock is None or lock.admits(waiter, self._version):
                 continue
             self._blocked.setdefault(waiter.key, []).append(waiter.owner)
             if waiter.key in self._blocking:
@@ -131,7 +132,7 @@ class Reordering:
     def _is_free(self, owner: str) -> bool:
         waiters, blocking = self._waiters[owner], self._blocking
         self._spend(STEPS_PER_WAITER + len(waiters))
-        return all(waiter.key not in blocking or blocking[waiter.key].admits(waiter) for waiter in waiters)
+        return all(each.key not in blocking or blocking[each.key].admits(each, self._version) for each in waiters)
 
     def _dependants(self) -> list[str]:
         """Returns the requester and all owners that wait for it, directly or indirectly."""
@@ -174,12 +175,12 @@ class Reordering:
         return []
 
 
-def is_holder_cycle(tables: LockTables, cycle: list[Waiter]) -> bool:
+def is_holder_cycle(tables: LockTables, cycle: list[Waiter], version: int) -> bool:
     """Returns True if each owner in the cycle needs a lock that the next owner holds. Reordering cannot fix that.
     Returns False if a waiter uses `slots` (a semaphore)."""
     for waiter, following in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
         lock = tables.locks[waiter.key]
         hold = lock.hold_of(following.owner)
-        if hold is None or waiter.slots or tables.has_expired(hold) or lock.admits(waiter):
+        if hold is None or waiter.slots or tables.has_expired(hold) or lock.admits(waiter, version):
             return False
     return True

@@ -182,6 +182,15 @@ def serve(state: LockState, context: ApplyContext, key: str, lock: Lock) -> None
         notify_timeout(state, context, waiter, requests)
 
 
+def defer_admitted(tables: LockTables, version: int) -> None:
+    """Lets the next entries advance each semaphore whose first waiter fits by the rules of a new log version."""
+    for key in tables.contended:
+        lock = tables.locks[key]
+        waiter = next(iter((lock.queue or {}).values()))
+        if waiter.slots and not waiter.is_away and lock.admits(waiter, version):
+            tables.defer(key)
+
+
 def _advance_wait_list(state: LockState, context: ApplyContext, key: str, lock: Lock) -> list[TimedOut]:
     """Grants the lock to the first waiters until one conflicts with a holder. Removes the lock if it is unused.
 
@@ -200,7 +209,7 @@ def _advance_wait_list(state: LockState, context: ApplyContext, key: str, lock: 
         while lock.queue and key not in tables.done:
             waiter = next(iter(lock.queue.values()))
             timed_out = waiter.deadline_ms <= context.time_ms
-            if not timed_out and (waiter.is_away or not lock.admits(waiter)):
+            if not timed_out and (waiter.is_away or not lock.admits(waiter, context.version)):
                 break
             if _is_out_of_steps(context):
                 tables.defer(key)
@@ -232,7 +241,7 @@ def _grant_all(state: LockState, context: ApplyContext, head: Waiter) -> bool:
     for key in waiter.keys:
         lock = state.tables.locks[key]
         first = next(iter((lock.queue or {}).values()))
-        if first.id != head.id or not lock.admits(first):
+        if first.id != head.id or not lock.admits(first, context.version):
             return False
     state.tables.remove_waiter(waiter)
     result = hold_all(state.tables, context, waiter, tuple(listener.id for listener in waiter.listeners))
@@ -265,7 +274,7 @@ def _drop_done(state: LockState, context: ApplyContext, key: str, lock: Lock) ->
 def notify_timeout(state: LockState, context: ApplyContext, waiter: Waiter, requests: tuple[Listener, ...]) -> None:
     if waiter.is_away:
         return
-    result = refusal_of(state.tables, "timeout", waiter.key, waiter.slots)
+    result = refusal_of(state.tables, "timeout", waiter.key, waiter.slots, context.version)
     state.notify(context, waiter, requests, {**result, "key": waiter.key} if waiter.also else result)
 
 

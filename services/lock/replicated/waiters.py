@@ -47,7 +47,7 @@ def add_waiter(state: LockState, context: ApplyContext, waiter: Waiter) -> Acqui
     if context.version >= REORDERING_SINCE:
         waiter = replace(waiter, arrived_index=tables.next_arrived_index(context.index))
     if tables.holds_or_waits(waiter.owner) and _may_close_a_cycle(tables, context, waiter):
-        search = Search(tables.locks, tables.waits, context.time_ms)
+        search = Search(tables.locks, tables.waits, context.time_ms, context.version)
         try:
             cycle = search.find_cycle(waiter)
             if cycle is not None:
@@ -70,7 +70,7 @@ def _resolve_cycle(
     tables = state.tables
     # Do not reorder if the owner already waits for this key, because an owner may have only one waiter per key.
     already_waits = tables.waiter_of(waiter.key, waiter.owner) is not None
-    if context.version < REORDERING_SINCE or already_waits or is_holder_cycle(tables, cycle):
+    if context.version < REORDERING_SINCE or already_waits or is_holder_cycle(tables, cycle, context.version):
         return refuse_deadlock(context, cycle)
     reordering = Reordering(tables, waiter, search)
     order = reordering.new_order()

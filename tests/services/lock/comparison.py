@@ -4,6 +4,7 @@ import random
 
 from msgspec.structs import astuple, replace
 
+from mufakat_server.services.base.replicated.versions import KNOWN, MIXED_SLOTS_SINCE
 from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
@@ -22,10 +23,11 @@ from tests.services.lock.reference_model import ReferenceLocks
 class Comparison:
     """Runs the state machine and the reference model side by side."""
 
-    def __init__(self, swept_max: int = 1_000, *, joins: bool = False) -> None:
+    def __init__(self, swept_max: int = 1_000, *, joins: bool = False, version: int = KNOWN) -> None:
         self.driver = Driver()
-        self.driver.joins = joins
+        self.driver.joins, self.driver.version = joins, version
         self.twin = ReferenceLocks(swept_max)
+        self.twin.mixes_slots = version >= MIXED_SLOTS_SINCE
         #: Number of steps after which an expired hold or waiter was still unswept.
         self.behind = 0
         #: Number of waiting acquires so far. It also serves as the waiter id.
@@ -35,6 +37,8 @@ class Comparison:
         self.longest_entry = 0
         #: Largest number of slots of one lock that were in use at once.
         self.most_taken = 0
+        #: Number of steps after which the holders of a lock had different values of `slots`.
+        self.mixed = 0
         self.deadlocks = 0
         #: The command of the last step.
         self.last: object = None
@@ -49,6 +53,13 @@ class Comparison:
         if command == "advance":
             self.driver.advance(passed_ms)
             self.twin.advance(self.driver.time_ms)
+        elif command == "raise":
+            self.step(passed_ms, "advance")
+            self.driver.machine.on_raised(self.driver.version, KNOWN)
+            self.driver.version = KNOWN
+            self.step(0, "restore")
+            self.driver.advance(0)
+            self.twin.begin_mixing_slots()
         else:
             command = self.last = self.named(command)
             answer = self.driver.apply(command, passed_ms)
@@ -108,12 +119,13 @@ class Comparison:
         assert self.driver.machine.next_due_ms() == min(dues, default=None)
 
     def check_slots(self) -> None:
-        """Asserts that all holders of a lock agree on its number of slots and together do not exceed it."""
+        """Asserts that the holders of a semaphore together do not exceed the `slots` of any of them."""
         for key in {hold["key"] for hold in self.twin.holds}:
             holds = self.twin.on(key)
-            assert len({hold["slots"] for hold in holds}) <= 1
+            assert len(set(map(self.twin.kind, holds))) <= 1
+            self.mixed += len({hold["slots"] for hold in holds}) > 1
             taken = sum(hold["take"] for hold in holds)
-            assert not holds or not holds[0]["slots"] or taken <= holds[0]["slots"]
+            assert all(taken <= hold["slots"] for hold in holds if hold["slots"])
             self.most_taken = max(self.most_taken, taken if holds and holds[0]["slots"] else 0)
 
     def check_shown(self) -> None:

@@ -2,6 +2,8 @@
 
 from itertools import count
 
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, DropWaiters, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.outcomes import OUTCOME_TOPIC, WaitOutcome
@@ -16,6 +18,12 @@ class Driver(MachineLog):
     def __init__(self, machine: LockMachine | None = None) -> None:
         super().__init__(machine if machine is not None else LockMachine())
         self._waiter_numbers = count(1)
+        self.version = KNOWN
+
+    def entry(self, after_ms: int = 0) -> ApplyContext:
+        context = super().entry(after_ms)
+        context.version = self.version
+        return context
 
     @property
     def events(self) -> list[tuple[str, WaitOutcome]]:

@@ -25,6 +25,8 @@ class ReferenceLocks:
 
     def __init__(self, swept_max: int = 1_000) -> None:
         self.swept_max = swept_max
+        #: False in the log versions in which requests with different `slots` conflict.
+        self.mixes_slots = True
         self.now_ms = 0
         self.last_token = 0
         #: Number of requests that resolved a cycle by overtaking other waiters.
@@ -160,7 +162,7 @@ class ReferenceLocks:
         slots, take = command.slots, command.take
         is_for_other = any(
             command.period not in ("", hold["period"])
-            or not (hold["exclusive"] or (hold["slots"] == slots and take <= hold["take"]))
+            or not (hold["exclusive"] or (self.keeps_limit(hold, slots) and take <= hold["take"]))
             for hold in own
         )
         for hold in own:
@@ -179,12 +181,26 @@ class ReferenceLocks:
         if is_for_other:
             return {"ok": False, "reason": "deadlock"}
         for wait in [wait for wait in self.line if wait["key"] == command.key]:
-            different = (wait["period"], wait["slots"], wait["take"]) != (command.period, slots, take) or wait["many"]
-            if wait["owner"] == command.owner and different:
+            different = (wait["period"], wait["take"]) != (command.period, take) or wait["many"]
+            if wait["owner"] == command.owner and (different or not self.keeps_limit(wait, slots)):
                 return {"ok": False, "reason": "deadlock"}
             if wait["owner"] == command.owner and (wants_exclusive(wait) or not command.exclusive):
                 return self.join(wait, place)
         return self.stand([place])
+
+    def keeps_limit(self, own: dict, slots: int) -> bool:
+        """Returns True if the owner's hold or waiter also serves a request with this value of `slots`."""
+        return self.kind(own) == self.kind({"slots": slots}) and own["slots"] <= slots
+
+    def kind(self, place: dict) -> int:
+        """Returns a value that is equal for the requests that can share a lock, unless one of them is exclusive."""
+        return bool(place["slots"]) if self.mixes_slots else place["slots"]
+
+    def begin_mixing_slots(self) -> None:
+        self.advance(self.now_ms)
+        self.mixes_slots = True
+        for key in sorted({wait["key"] for wait in self.line}):
+            self.serve(key)
 
     def acquire_many(self, command: AcquireMany) -> dict:
         owner = command.owner
@@ -419,7 +435,7 @@ class ReferenceLocks:
     def conflicts(self, wait: dict, others: list[dict]) -> bool:
         """Returns True if `wait` cannot share the lock with one of `others`, even if slots are free."""
         return any(
-            self.wants_exclusive(wait) or self.wants_exclusive(other) or wait["slots"] != other["slots"]
+            self.wants_exclusive(wait) or self.wants_exclusive(other) or self.kind(wait) != self.kind(other)
             for other in others
         )
 
@@ -431,7 +447,8 @@ class ReferenceLocks:
         if holds is None:
             holds = [hold for hold in self.holds if hold["key"] == wait["key"]]
         taken = sum(hold["take"] for hold in holds)
-        return not self.conflicts(wait, holds) and (not wait["slots"] or taken + wait["take"] <= wait["slots"])
+        has_room = all(taken + wait["take"] <= each["slots"] for each in (wait, *holds))
+        return not self.conflicts(wait, holds) and (not wait["slots"] or has_room)
 
     def wants_exclusive(self, place: dict) -> bool:
         """Returns True if the mode is exclusive, ignoring requests that have timed out."""

@@ -25,6 +25,7 @@ class TestResults:
             (Acquire("k", "a"), Acquire("k", "a", period="today"), "another `period`"),
             (Acquire("k", "a", False, period="yesterday"), Acquire("k", "a", False, period="today"), "`period`"),
             (Acquire("k", "a", False, slots=3), Acquire("k", "a", False, slots=3, take=2), "fewer; release it"),
+            (Acquire("k", "a", False, slots=3), Acquire("k", "a", False, slots=2), "other `slots`"),
             (Acquire("k", "a"), AcquireMany((("k", True), ("l", True)), "a"), "You hold one of these locks"),
         ],
     )
@@ -36,15 +37,15 @@ class TestResults:
         assert (answer["reason"], answer.get("key", "k")) == ("locked", "k")
         assert hint in answer["detail"]
 
-    def test_other_slot_count_is_explained_in_a_rejection_and_a_timeout(self, driver):
-        driver.acquire("old", "S", slots=3, take=2)
+    def test_lower_slot_count_of_a_holder_is_explained_in_a_rejection_and_a_timeout(self, driver):
+        driver.acquire("old", "S", slots=3, take=3)
         refused = driver.acquire("new", "S", slots=5)
         driver.wait("new", "S", slots=5, wait_ms=1)
 
         driver.advance(1)
 
-        assert "held with 3 `slots`, and you asked with 5" in refused["detail"] == driver.told()["new"]["detail"]
-        assert [(holder["slots"], holder["take"]) for holder in refused["holders"]] == [(3, 2)]
+        assert "with 5 `slots`, but a holder asked with 3" in refused["detail"] == driver.told()["new"]["detail"]
+        assert [(holder["slots"], holder["take"]) for holder in refused["holders"]] == [(3, 3)]
 
     def test_rejection_and_force_release_list_a_bounded_number_of_holders(self, driver):
         """Results are stored with their idempotency keys, so they must not list ten thousand readers."""

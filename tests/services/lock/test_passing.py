@@ -121,7 +121,7 @@ def new_program(choose: random.Random, owner: str) -> Program:
             requests.append(AcquireMany(tuple(locks), owner, None, WAIT_MS))
         else:
             ((key, exclusive),) = locks
-            slots = 0 if exclusive else choose.choice([0, 2])
+            slots = 0 if exclusive else choose.choice([0, 0, 2, 3])
             requests.append(Acquire(key, owner, exclusive, None, WAIT_MS, slots=slots))
     return Program(owner, requests)
 

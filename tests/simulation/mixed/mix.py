@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from random import Random
 
-#: The log has the newest version, stays at the previous one, or is raised from it during the run.
+#: The log has the newest version, stays at that of the previous release, or is raised from it during the run.
 NEWEST, PREVIOUS, RAISED = VERSIONS = ("newest", "previous", "raised")
 #: Choices for the limit that makes the cache full.
 LIMITS = (("lines_max", 16), ("lines_max", 24), ("lines_max", 40), ("bytes_max", 12_000), ("bytes_max", 20_000))

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 #: Longest pause of the administrator between two changes.
 CHANGE_S = 1.0
+#: The log version of the newest release.
+RELEASED = 18
 
 
 class Administrator(MixedClient):
@@ -75,7 +77,7 @@ class Workload:
         #: Token of a lock -> when a node could respond to the latest request with this token.
         self.answered_us: dict[bytes, int] = {}
         #: The leader raises the log to this version, as if one member supported no higher one.
-        self._version_max = KNOWN if mix.version == NEWEST else KNOWN - 1
+        self._version_max = KNOWN if mix.version == NEWEST else RELEASED
 
     @contextmanager
     def applied(self) -> Iterator[None]:
@@ -107,7 +109,7 @@ class Workload:
         return [(worker, worker.read_the_rest, "the jobs are read"), (reader, reader.read_all, "the values are read")]
 
     def check(self) -> None:
-        if self.replicas.version != KNOWN - (self.mix.version == PREVIOUS):
+        if self.replicas.version != (RELEASED if self.mix.version == PREVIOUS else KNOWN):
             self.run.fail(f"the log ends with version {self.replicas.version}, but the plan is {self.mix.version}")
         if text := next(chain(check_jobs(self.jobs, self.replicas.evicted), check_values(self.values)), ""):
             self.run.fail(text)

@@ -52,7 +52,7 @@ def _with_slots(command: Callable[..., None]) -> Callable[..., None]:
     """Adds the options for a lock with slots (a semaphore)."""
     take = click.option("--take", type=click.IntRange(1), default=1, help="Number of slots to take. Default: 1.")
     slots = click.option(
-        "--slots", type=click.IntRange(1), help="Number of slots (a semaphore). All callers must agree on it."
+        "--slots", type=click.IntRange(1), help="Number of slots (a semaphore). The holders' lowest value applies."
     )
     return slots(take(command))
 
