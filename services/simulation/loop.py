@@ -419,7 +419,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         return future
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
-        return self.network.addresses_of(host, port)
+        return await self.network.addresses_of(self.process, host, port)
 
     async def sock_connect(self, sock: Any, address: Any) -> None:
         await self.network.connect_for(sock, self.process, address)

@@ -1,11 +1,17 @@
-"""The simulated network: hosts, and the links between them.
+"""The simulated network: hosts, the links between them, and their names.
 
-    Host      a computer, with its address, its listeners and its limit of file descriptors
-    Link      one direction between two hosts, with its latency, bandwidth and loss rate
+    Host      a computer, with its address, its listeners, its resolver and its limit of file descriptors
+    Link      one direction between two hosts, with its latency, bandwidth, loss rate and largest packet
 
 `services.simulation.sockets` implements the ends of a connection. As in TCP, lost data is retransmitted, and later
 data waits for it. A link that is cut delivers nothing and reports no error. Its connections resume when the link is
 repaired, unless a timeout has closed them (TCP_USER_TIMEOUT, keepalive, or the application).
+
+A link can also lose only large packets (an MTU black hole). A connection then stalls at its first large segment, in
+that direction. A new connection carries small segments again.
+
+An address can move to another host, which resets the connections to it. A name keeps the old address until its
+record is updated.
 
 When a process dies, its connections are closed. A computer without power sends nothing, and after a restart it
 resets its old connections.
@@ -13,11 +19,14 @@ resets its old connections.
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import socket
 from collections.abc import Callable
 from functools import partial
 from random import Random
+
+from mufakat_server.common.hosts import ip_address
 
 from .loop import Process, WorldLoop
 from .sockets import RESEND_US_MAX, RESEND_US_MIN, Socket, os_error
@@ -26,12 +35,22 @@ from .sockets import RESEND_US_MAX, RESEND_US_MIN, Socket, os_error
 DESCRIPTORS_MAX = 1 << 20
 #: Delays between the retries of an unanswered connection attempt.
 CONNECT_RESEND_US = (1_000_000, 2_000_000, 4_000_000, 8_000_000)
+#: The default for the largest segment that passes an MTU black hole.
+PACKET_BYTES = 1_400
 
 
 class Link:
     """One direction between two hosts."""
 
-    __slots__ = ("bytes_per_s", "delay_us", "free_us", "is_cut", "loss_permille", "split_permille")
+    __slots__ = (
+        "bytes_per_s",
+        "delay_us",
+        "free_us",
+        "is_cut",
+        "loss_permille",
+        "packet_bytes_max",
+        "split_permille",
+    )
 
     def __init__(self) -> None:
         #: Minimum and maximum latency.
@@ -44,6 +63,8 @@ class Link:
         #: Probability that a segment is split in two.
         self.split_permille = 0
         self.is_cut = False
+        #: Larger segments are lost; 0 means unlimited. Set it with `Network.limit_packets`.
+        self.packet_bytes_max = 0
 
 
 class Listening:
@@ -65,6 +86,9 @@ class Host:
         self.sockets: dict[Socket, None] = {}
         #: Limit of open sockets per process.
         self.descriptors_max = DESCRIPTORS_MAX
+        #: The duration of this host's name lookups, and whether they then fail.
+        self.lookup_s = 0.0
+        self.do_lookups_fail = False
         self._next_port = 30_000
 
     def new_port(self) -> int:
@@ -87,6 +111,9 @@ class Host:
     def power_off(self) -> None:
         """Drops all listeners and sockets without notifying the peers."""
         self.is_up = False
+        self.drop_sockets()
+
+    def drop_sockets(self) -> None:
         self.listening.clear()
         for each in tuple(self.sockets):
             each.owner = None
@@ -103,15 +130,22 @@ class Network:
     def __init__(self, loop: WorldLoop, random: Random) -> None:
         self.loop = loop
         self.random = random
+        #: The hosts by name.
         self.hosts: dict[str, Host] = {}
-        self._by_name: dict[str, Host] = {}
+        #: The records of the name server: the addresses of each name.
+        self.records: dict[str, list[str]] = {}
+        self._by_address: dict[str, Host] = {}
+        #: Stands for the owner of each address that its host has given up. It never replies.
+        self._nobody = Host(self, "nobody", "")
+        self._nobody.is_up = False
         self._host_of: dict[Process, Host] = {}
-        self._links: dict[tuple[str, str], Link] = {}
+        self._links: dict[tuple[Host, Host], Link] = {}
         #: Counts an injected fault, such as packet loss. Called with the name of the fault whenever it happens.
         self.count: Callable[[str], None] = lambda name: None
 
     def new_host(self, name: str, address: str) -> Host:
-        host = self.hosts[address] = self._by_name[name] = Host(self, name, address)
+        host = self.hosts[name] = self._by_address[address] = Host(self, name, address)
+        self.update_record(host)
         return host
 
     def place(self, process: Process, host: Host) -> None:
@@ -121,15 +155,56 @@ class Network:
     def host_of(self, process: Process) -> Host:
         return self._host_of[process]
 
-    def host(self, name_or_address: str) -> Host:
-        """Returns the host with this name or address. Raises `socket.gaierror` if it does not exist."""
-        host = self.hosts.get(name_or_address) or self._by_name.get(name_or_address)
-        if host is None:
+    # Names and addresses
+
+    async def look_up(self, process: Process, name: str) -> list[str]:
+        """Returns the addresses of a name. An address stands for itself, and needs no name server.
+
+        Raises:
+            socket.gaierror: the lookup failed, or the network has never had this name or address.
+        """
+        if name in self._by_address:
+            return [name]
+        host = self._host_of.get(process)
+        if host is not None and ip_address(name) is None:
+            do_fail = host.do_lookups_fail
+            if host.lookup_s:
+                self.count("fault: a lookup waited")
+                await asyncio.sleep(host.lookup_s)
+            if do_fail:
+                self.count("fault: a lookup failed")
+                raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        if not self.records.get(name):
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return host
+        return list(self.records[name])
+
+    def update_record(self, host: Host) -> None:
+        """Makes the host's name lead to its current address."""
+        self.records[host.name] = [host.address]
+
+    def move(self, addresses: dict[Host, str]) -> None:
+        """Gives each host another address. The hosts lose their listeners and connections, and keep their records."""
+        changed = dict.fromkeys((*(host.address for host in addresses), *addresses.values()))
+        assert all(self._owner(address) in (self._nobody, *addresses) for address in changed), "an address is in use"
+        for host in addresses:
+            host.drop_sockets()
+            self._by_address[host.address] = self._nobody
+        for host, address in addresses.items():
+            host.address, self._by_address[address] = address, host
+        for host in self.hosts.values():
+            for each in host.sockets:
+                if each.peer is not None and each.peer.address in changed:
+                    # The segments of this connection now reach the new owner, which does not know the connection.
+                    each.peer.host = each.peer_host = self._owner(each.peer.address)
+                    each.link_is_mended()
+
+    def _owner(self, address: str) -> Host:
+        return self._by_address.get(address, self._nobody)
+
+    # Links
 
     def link(self, sender: Host, to: Host) -> Link:
-        key = sender.address, to.address
+        key = sender, to
         link = self._links.get(key)
         if link is None:
             link = self._links[key] = Link()
@@ -153,6 +228,15 @@ class Network:
         self.on_link_restored(sender)
         self.on_link_restored(to)
 
+    def limit_packets(self, sender: Host, to: Host, bytes_max: int) -> None:
+        """Makes the link from `sender` to `to` lose all segments of more than `bytes_max` bytes. 0 repairs it."""
+        link = self.link(sender, to)
+        before, link.packet_bytes_max = link.packet_bytes_max, bytes_max
+        if before:
+            for each in sender.sockets:
+                if each.peer_host is to:
+                    each.link_is_mended()
+
     def on_link_restored(self, host: Host) -> None:
         """Notifies the sockets to and from this host that their link may work again."""
         for other in self.hosts.values():
@@ -166,9 +250,12 @@ class Network:
             for other in hosts:
                 if self.link(one, other).is_cut:
                     self.mend(one, other)
+                self.limit_packets(one, other, 0)
 
-    def carries(self, sender: Host, to: Host) -> bool:
-        return sender.is_up and to.is_up and not self.link(sender, to).is_cut
+    def carries(self, sender: Host, to: Host, size: int = 0) -> bool:
+        """Returns True if a segment of `size` bytes would arrive now."""
+        link = self.link(sender, to)
+        return sender.is_up and to.is_up and not link.is_cut and not 0 < link.packet_bytes_max < size
 
     def delay_us(self, sender: Host, to: Host, size: int = 0) -> int:
         """Returns the delay of the next segment, including retransmissions."""
@@ -189,7 +276,9 @@ class Network:
 
     def splits(self, sender: Host, to: Host) -> bool:
         """Decides at random whether the next segment is split in two."""
-        permille = self.link(sender, to).split_permille
+        link = self.link(sender, to)
+        # TCP fills its packets, so the start of a large write must not slip through a black hole.
+        permille = 0 if link.packet_bytes_max else link.split_permille
         if not permille or self.random.random() * 1000 >= permille:
             return False
         self.count("fault: a piece arrived in two")
@@ -198,7 +287,7 @@ class Network:
     # Connections
 
     def connect(
-        self, process: Process, to: Host, port: int, on_done: Callable[[Socket | OSError], None]
+        self, process: Process, address: str, port: int, on_done: Callable[[Socket | OSError], None]
     ) -> Callable[[], None]:
         """Starts a connection attempt and returns a function that cancels it. `on_done` gets the socket or the
         error. `on_done` bypasses the event loop of `process`, so it runs even if that process is paused."""
@@ -212,6 +301,7 @@ class Network:
         def ask(tries: int) -> None:
             if given_up or not ours.is_open:
                 return
+            to = self._owner(address)
             if not self.carries(host, to) or not self.carries(to, host):
                 if tries >= len(CONNECT_RESEND_US):
                     ours.forget()
@@ -219,10 +309,13 @@ class Network:
                 else:
                     self.loop.after(CONNECT_RESEND_US[tries], ask, tries + 1)
                 return
-            self.loop.after(self.delay_us(host, to), arrive)
+            self.loop.after(self.delay_us(host, to), arrive, to, tries)
 
-        def arrive() -> None:
+        def arrive(to: Host, tries: int) -> None:
             if given_up or not ours.is_open or not to.is_up:
+                return
+            if to.address != address:
+                ask(tries)
                 return
             listening = to.listening.get(port)
             back_us = self.delay_us(to, host)

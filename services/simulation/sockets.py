@@ -1,7 +1,7 @@
 """The kernel side of a simulated TCP socket, with its send and receive buffers.
 
-Bytes arrive in order and at most once. While the link between two hosts is cut, segments wait for retransmission,
-and later segments wait behind them. See `services.simulation.network`.
+Bytes arrive in order and at most once. A segment waits for retransmission while its link is cut or loses packets of
+its size, and later segments wait behind it. See `services.simulation.network`.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import struct
 from collections import deque
 from collections.abc import Callable
 from random import Random
@@ -29,6 +30,10 @@ PROBING: tuple[int, ...] = (
 )
 #: The defaults of these three options. Times are in seconds.
 KEEPALIVE_S = (7200, 75, 9)
+#: Not every system has this option.
+USER_TIMEOUT: int = getattr(socket, "TCP_USER_TIMEOUT", 0)
+#: The values of SO_LINGER with which `close` discards the unsent data and resets the connection. Windows has shorts.
+ABORTING = (struct.pack("ii", 1, 0), struct.pack("HH", 1, 0))
 
 
 def os_error(number: int) -> OSError:
@@ -42,7 +47,7 @@ class NetworkInterface(Protocol):
     random: Random
     count: Callable[[str], None]
 
-    def carries(self, sender: Any, to: Any) -> bool: ...
+    def carries(self, sender: Any, to: Any, size: int = 0) -> bool: ...
 
     def delay_us(self, sender: Any, to: Any, size: int = 0) -> int: ...
 
@@ -64,6 +69,8 @@ class Socket:
     def __init__(self, host: HostInterface, process: Process, *, port: int) -> None:
         self.host = host
         self.process = process
+        #: The host's address when the socket was opened.
+        self.address = host.address
         self.port = port
         self._network = host.network
         self._loop = host.network.loop
@@ -84,11 +91,11 @@ class Socket:
         self._in_transit = 0
         self._latest_us = 0
         self._ends = False
-        #: Segments that wait until a cut link is repaired, in order, and the time at which the first one stalled.
+        #: Segments that wait until their link is repaired, in order, and the time at which the first one stalled.
         self._stalled: deque[bytes | None] = deque()
         self._stalled_since_us: int | None = None
         self._has_gap = False
-        self.options: dict[tuple[int, int], int] = {}
+        self.options: dict[tuple[int, int], Any] = {}
         #: An optional callback that gets the data of each write. Calls stop once the peer is known to have closed.
         self.on_written: Callable[[bytes], None] | None = None
         host.sockets[self] = None
@@ -138,9 +145,10 @@ class Socket:
         return b"".join(parts)
 
     def close(self, *, reset: bool) -> None:
-        """Closes the socket. Without `reset`, the queued data is still sent."""
+        """Closes the socket. The queued data is still sent, unless `reset` or SO_LINGER aborts the connection."""
         if not self.is_open:
             return
+        reset = reset or self.options.get((socket.SOL_SOCKET, socket.SO_LINGER)) in ABORTING
         if not reset and self.peer is not None:
             self.owner = None
             self._ends = True
@@ -214,12 +222,12 @@ class Socket:
         self._loop.at(at_us, self._arrive, segment)
 
     def _arrive(self, segment: bytes | None) -> None:
-        """Delivers a segment to the peer; None stands for FIN. If the link is cut, the segment waits."""
+        """Delivers a segment to the peer; None stands for FIN. If the link loses it, the segment waits."""
         peer = self.peer
         assert peer is not None
         if self._has_gap:
             return
-        if self._stalled or not self._network.carries(self.host, peer.host):
+        if self._stalled or not self._passes(segment):
             self._stalled.append(segment)
             self._stall()
             return
@@ -242,6 +250,10 @@ class Socket:
             self._notify()
         peer._notify()
 
+    def _passes(self, segment: bytes | None) -> bool:
+        assert self.peer is not None
+        return self._network.carries(self.host, self.peer.host, len(segment or b""))
+
     def link_is_mended(self) -> None:
         """Schedules the retransmission of stalled data. A longer stall means a longer delay, as in TCP's backoff."""
         if self._stalled_since_us is not None:
@@ -249,7 +261,7 @@ class Socket:
             self._loop.after(self._network.random.randint(1_000, max(waited_us, RESEND_US_MIN)), self._send_again)
 
     def _send_again(self) -> None:
-        if self.peer is None or not self._stalled or not self._network.carries(self.host, self.peer.host):
+        if not self._stalled or not self._passes(self._stalled[0]):
             return
         self._stalled_since_us = None
         stalled, self._stalled = self._stalled, deque()
@@ -260,8 +272,9 @@ class Socket:
         if self._stalled_since_us is not None:
             return
         since_us = self._stalled_since_us = self._loop.now_us
-        # Not every system has TCP_USER_TIMEOUT.
-        timeout_ms = self.options.get((socket.IPPROTO_TCP, getattr(socket, "TCP_USER_TIMEOUT", 0)), 0)
+        if self._loses_only_large():
+            self._network.count("fault: a large packet was lost")
+        timeout_ms = self.options.get((socket.IPPROTO_TCP, USER_TIMEOUT), 0)
         if timeout_ms:
             self._loop.after(timeout_ms * 1000, self._give_up, since_us)
 
@@ -269,17 +282,25 @@ class Socket:
         """Breaks the connection after TCP_USER_TIMEOUT, if the stall that began at `since_us` has not ended."""
         if self._stalled_since_us == since_us:
             self._network.count("fault: a connection broke in silence")
+            if self.peer is not None and self._loses_only_large():
+                # The kernel sends no reset when it gives up. It sends one in reply to the peer's next probe.
+                self.peer.on_silence(is_answered=True)
             self.fail(os_error(errno.ETIMEDOUT))
 
-    def on_silence(self) -> None:
-        """Starts the keepalive timeout, because the link was cut or the peer lost power."""
+    def _loses_only_large(self) -> bool:
+        """Returns True if the first stalled segment waits only because of its size."""
+        return bool(self._stalled) and self._passes(None) and not self._passes(self._stalled[0])
+
+    def on_silence(self, *, is_answered: bool = False) -> None:
+        """Starts the keepalive timeout, because the peer is cut off or gone. With `is_answered`, the first probe gets
+        a reply."""
         if not self.options.get((socket.SOL_SOCKET, socket.SO_KEEPALIVE)):
             return
         idle_s, every_s, probes = (
             self.options.get((socket.IPPROTO_TCP, option), default)
             for option, default in zip(PROBING, KEEPALIVE_S, strict=True)
         )
-        self._loop.after((idle_s + every_s * probes) * 1_000_000, self._probe)
+        self._loop.after((idle_s + (0 if is_answered else every_s * probes)) * 1_000_000, self._probe)
 
     def _probe(self) -> None:
         peer_host = self.peer_host

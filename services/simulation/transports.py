@@ -20,7 +20,7 @@ from mufakat_server.common.system.runtime import settle
 
 from .loop import Process
 from .network import Host, Listening, Network
-from .sockets import PROBING, Socket, os_error
+from .sockets import ABORTING, PROBING, USER_TIMEOUT, Socket, os_error
 
 #: Maximum number of bytes in one `data_received` call.
 READ_BYTES_MAX = 256 << 10
@@ -39,9 +39,10 @@ class Sockets:
         #: Real socket given to `loop.sock_connect` -> the simulated socket that replaces it and has no transport yet.
         self._connected: dict[Any, Socket] = {}
 
-    def addresses_of(self, host: Any, port: Any) -> list[tuple[Any, ...]]:
-        address = self._network.host(str(host)).address
-        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, int(port or 0)))]
+    async def addresses_of(self, process: Process, host: Any, port: Any) -> list[tuple[Any, ...]]:
+        addresses = await self._network.look_up(process, str(host))
+        kind = socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, ""
+        return [(*kind, (address, int(port or 0))) for address in addresses]
 
     async def connect_for(self, real: socket.socket, process: Process, address: tuple[str, int]) -> None:
         """Connects a simulated socket in place of `real`. `real` is never connected; it is only a lookup key."""
@@ -50,6 +51,10 @@ class Sockets:
             ours.options[socket.SOL_SOCKET, socket.SO_KEEPALIVE] = 1
             for option in PROBING:
                 ours.options[socket.IPPROTO_TCP, option] = real.getsockopt(socket.IPPROTO_TCP, option)
+        if USER_TIMEOUT:
+            ours.options[socket.IPPROTO_TCP, USER_TIMEOUT] = real.getsockopt(socket.IPPROTO_TCP, USER_TIMEOUT)
+        linger = socket.SOL_SOCKET, socket.SO_LINGER
+        ours.options[linger] = real.getsockopt(*linger, len(ABORTING[0]))
 
     async def create_connection(
         self, process: Process, protocol_factory: Callable[[], Any], host: Any, port: Any, real: Any
@@ -76,6 +81,7 @@ class Sockets:
         return Server(process, here, port, protocol_factory)
 
     async def _connect(self, process: Process, host: Any, port: Any) -> Socket:
+        address = (await self._network.look_up(process, str(host)))[0]
         future: asyncio.Future[Socket] = self._loop.create_future()
 
         def tell(outcome: Socket | OSError) -> None:
@@ -89,7 +95,7 @@ class Sockets:
         def on_done(outcome: Socket | OSError) -> None:
             process.when_running(partial(tell, outcome))
 
-        give_up = self._network.connect(process, self._network.host(str(host)), int(port), on_done)
+        give_up = self._network.connect(process, address, int(port), on_done)
         try:
             return await future
         except asyncio.CancelledError:
@@ -159,7 +165,7 @@ class SocketOptions:
 
     def __init__(
         self,
-        options: dict[tuple[int, int], int],
+        options: dict[tuple[int, int], Any],
         name: tuple[str, int],
         peer: tuple[str, int] | None = None,
         kernel: Socket | None = None,
@@ -194,7 +200,7 @@ class SocketOptions:
 class Transport(asyncio.Transport):
     def __init__(self, ours: Socket, process: Process, protocol: Any, real: Any) -> None:
         assert ours.peer is not None
-        name, peer = (ours.host.address, ours.port), (ours.peer.host.address, ours.peer.port)
+        name, peer = (ours.address, ours.port), (ours.peer.address, ours.peer.port)
         super().__init__(
             {"sockname": name, "peername": peer, "socket": SocketOptions(ours.options, name, peer, ours)}
         )
@@ -317,7 +323,7 @@ class Transport(asyncio.Transport):
 
     def _abort(self) -> None:
         if not self._lost:
-            # As in a real kernel, the peer gets FIN. It gets a reset only if there is unread data.
+            # As in a real kernel, the peer gets FIN. It gets a reset only with unread data or SO_LINGER.
             self._lose(None)
 
     def is_closing(self) -> bool:

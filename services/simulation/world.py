@@ -25,6 +25,10 @@ and use the loop's clock.
     add_node                   creates a node; start it, and then add it with `POST /admin/members`
     nodes["n1"].disk           faults of a disk: hang, resume, is_full, fail_next_sync, delay_s
     cut, isolate, mend         partition and repair the network
+    lose_large_packets         an MTU black hole, until `mend`
+    break_lookups              name lookups fail or hang, until `mend_lookups`; the world needs `by_name`
+    swap_addresses, renumber   move addresses; the names follow with `update_names`
+    add_foreign_node           creates a node of another cluster, which can get the address of a node
     heal                       remove all faults
 """
 
@@ -37,6 +41,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
+from itertools import count
 from random import Random
 from typing import Any, TypeVar
 from unittest.mock import patch
@@ -48,7 +53,7 @@ from mufakat_server.common.settings.loading import load_settings
 
 from .clock import ComputerClock
 from .loop import Process, WorldLoop
-from .network import Host, Network
+from .network import PACKET_BYTES, Host, Network
 from .node import Node
 from .threads import SimulatedThreads
 from .transports import Sockets, close_real_sockets
@@ -76,6 +81,7 @@ class World:
         nodes: the initial number of nodes. They are named `n1`, `n2` and so on, and each has its own computer.
         groups: the Raft groups that each node hosts.
         settings: environment variables for all nodes.
+        by_name: if True, the settings list the nodes by host name instead of by address. A node's host has its name.
     """
 
     #: Prefixes of the nodes' names and addresses: the first node is "n1" at 10.0.0.1.
@@ -89,6 +95,7 @@ class World:
         nodes: int = 3,
         groups: tuple[str, ...] = ("lock", "queue", "cache"),
         settings: Mapping[str, str] | None = None,
+        by_name: bool = False,
     ) -> None:
         self.seed = seed
         self.cover: Counter[str] = Counter()
@@ -99,9 +106,14 @@ class World:
         self._sockets = self.loop.network = Sockets(self.network)
         self.threads = SimulatedThreads(self.loop)
         self.nodes: dict[str, Node] = {}
+        #: The nodes of other clusters, by the names of their hosts.
+        self.foreign_nodes: dict[str, Node] = {}
         self.groups = groups
+        #: A change takes effect at the next start of each node.
+        self.by_name = by_name
         self._settings = dict(settings or {})
         self._clients = 0
+        self._spare_addresses = (f"10.2.{number >> 8}.{number & 255}" for number in count(1))
         #: The blocked directions, as (sender, receiver). The names "nodes" and "clients" include hosts added later.
         self.cuts: list[tuple[str, str]] = []
         self._ended: list[str] = []
@@ -119,12 +131,27 @@ class World:
 
     def address(self, node: str) -> str:
         """Returns the `host:port` at which clients reach a node."""
-        return f"{self.nodes[node].host.address}:{CLIENT_PORT}"
+        return f"{node if self.by_name else self.nodes[node].host.address}:{CLIENT_PORT}"
 
     def add_node(self) -> Node:
         """Adds a computer with a node that is configured to join the groups. Does not start the node."""
         node = self._new_node()
         node.variables["MUFAKAT_JOIN"] = "true"
+        return node
+
+    def add_foreign_node(self, node_id: str) -> Node:
+        """Adds a computer with the only node of another cluster. Does not start the node.
+
+        The node has the same secret and ports, as after copying a deployment. It is not among `nodes`.
+        """
+        name = f"foreign{len(self.foreign_nodes) + 1}"
+
+        def settings() -> Settings:
+            own = {"MUFAKAT_CLUSTER": f"{node_id}={node.host.address}:{CLIENT_PORT}", "MUFAKAT_CLUSTER_ID": name}
+            return self._settings_with(node, {"MUFAKAT_NODE_ID": node_id, **self._settings, **own})
+
+        node = self._new_computer(name, next(self._spare_addresses), settings, self._record_exit)
+        self.foreign_nodes[name] = node
         return node
 
     def start(self) -> None:
@@ -208,9 +235,48 @@ class World:
         self.cut(node, "nodes")
 
     def mend(self) -> None:
-        """Removes all cuts."""
+        """Removes all cuts and black holes."""
         self.cuts.clear()
         self.network.mend_all()
+
+    def lose_large_packets(
+        self, one: str, other: str, *, both_ways: bool = True, bytes_max: int = PACKET_BYTES
+    ) -> None:
+        """Loses the segments of over `bytes_max` bytes between existing hosts. The sides are those of `cut`."""
+        for sender in self.hosts(one):
+            for to in self.hosts(other):
+                if sender is not to:
+                    self.network.limit_packets(sender, to, bytes_max)
+        if both_ways:
+            self.lose_large_packets(other, one, both_ways=False, bytes_max=bytes_max)
+
+    def break_lookups(self, where: str, *, wait_s: float = 0.0, do_fail: bool = True) -> None:
+        """Makes each new name lookup of existing hosts wait, and then fail or succeed. `where` is as in `hosts`."""
+        for host in self.hosts(where):
+            host.lookup_s, host.do_lookups_fail = wait_s, do_fail
+
+    def mend_lookups(self) -> None:
+        """Makes new lookups work. A lookup that already waits keeps its duration and its result."""
+        for host in self.network.hosts.values():
+            host.lookup_s, host.do_lookups_fail = 0.0, False
+
+    def swap_addresses(self, one: Node, other: Node) -> None:
+        """Kills two nodes, and gives each the address of the other. Does not start them, or update their names."""
+        self._move({one: other.host.address, other: one.host.address})
+
+    def renumber(self, node: Node) -> None:
+        """Kills a node, and gives it an unused address. Does not start the node, or update its name."""
+        self._move({node: next(self._spare_addresses)})
+
+    def _move(self, addresses: Mapping[Node, str]) -> None:
+        for node in addresses:
+            node.kill()
+        self.network.move({node.host: address for node, address in addresses.items()})
+
+    def update_names(self) -> None:
+        """Makes the name of each host lead to its current address."""
+        for host in self.network.hosts.values():
+            self.network.update_record(host)
 
     def hosts(self, name: str) -> list[Host]:
         """Returns the hosts that `name` stands for. It is the name of a node, "nodes" or "clients"."""
@@ -221,7 +287,7 @@ class World:
         return [host for host in self.network.hosts.values() if host.name.startswith("client")]
 
     def heal(self) -> None:
-        """Repairs all links, disks and clocks, and starts every node that is not running.
+        """Repairs all links, names, disks and clocks, and starts every node that is not running.
 
         Use `until_all_serve` to wait for the nodes. A node that lost its disk must first be added to its groups
         again.
@@ -230,6 +296,8 @@ class World:
             link.loss_permille = link.split_permille = link.bytes_per_s = 0
             link.delay_us = (100, 500)
         self.mend()
+        self.mend_lookups()
+        self.update_names()
         for node in self.nodes.values():
             node.heal()
 
@@ -269,34 +337,48 @@ class World:
     def _new_node(self) -> Node:
         number = len(self.nodes) + 1
         name = f"{self.NAME}{number}"
-        node = self.nodes[name] = Node(
-            self.seed,
-            name,
-            f"{self.NETWORK}{number}",
-            loop=self.loop,
-            network=self.network,
-            threads=self.threads,
-            settings=partial(self.settings_of, name),
-            count=self.count,
-            on_exit=lambda *ended: self.on_exit(*ended),
+        node = self.nodes[name] = self._new_computer(
+            name, f"{self.NETWORK}{number}", partial(self.settings_of, name), lambda *ended: self.on_exit(*ended)
         )
         self._cut_links()
         return node
+
+    def _new_computer(
+        self,
+        name: str,
+        address: str,
+        settings: Callable[[], Settings],
+        on_exit: Callable[[Node, Process, BaseException | None], None],
+    ) -> Node:
+        return Node(
+            self.seed,
+            name,
+            address,
+            loop=self.loop,
+            network=self.network,
+            threads=self.threads,
+            settings=settings,
+            count=self.count,
+            on_exit=on_exit,
+        )
 
     def settings_of(self, name: str) -> Settings:
         """Returns the settings with which a node starts."""
         # As in a real deployment, MUFAKAT_CLUSTER lists only the initial nodes and this node.
         named = dict.fromkeys((*self._founders, name))
+        cluster = ",".join(f"{each}={self.address(each)}" for each in named)
+        own = {"MUFAKAT_NODE_ID": name, "MUFAKAT_CLUSTER": cluster}
+        return self._settings_with(self.nodes[name], own | self._settings)
+
+    def _settings_with(self, node: Node, variables: Mapping[str, str]) -> Settings:
         return load_settings(
             {
-                "MUFAKAT_NODE_ID": name,
-                "MUFAKAT_CLUSTER": ",".join(f"{each}={self.address(each)}" for each in named),
                 "MUFAKAT_CLUSTER_SECRET": SECRET,
                 "MUFAKAT_GROUPS": ",".join(self.groups),
-                "MUFAKAT_LISTEN_HOST": self.nodes[name].host.address,
-                "MUFAKAT_DATA_DIR": f"/data/{name}",
-                **self._settings,
-                **self.nodes[name].variables,
+                "MUFAKAT_LISTEN_HOST": node.host.address,
+                "MUFAKAT_DATA_DIR": f"/data/{node.name}",
+                **variables,
+                **node.variables,
             }
         )
 
@@ -308,7 +390,7 @@ def captured_logs(world: World) -> Iterator[None]:
 
     def tell(logger: Any, method: str, fields: structlog.typing.EventDict) -> structlog.typing.EventDict:
         name = world.loop.process.name
-        if name not in world.nodes:
+        if name not in world.nodes and name not in world.foreign_nodes:
             return fields
         world.on_log(name, method, str(fields.pop("event")), fields)
         raise structlog.DropEvent

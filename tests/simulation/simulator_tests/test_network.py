@@ -2,12 +2,13 @@
 
 import asyncio
 import socket
+import struct
 from random import Random
 
 import pytest
 
 from mufakat_server.services.simulation.loop import Process, WorldLoop
-from mufakat_server.services.simulation.network import Network
+from mufakat_server.services.simulation.network import PACKET_BYTES, Network
 from mufakat_server.services.simulation.sockets import PROBING
 from mufakat_server.services.simulation.threads import SimulatedThreads
 from mufakat_server.services.simulation.transports import Sockets
@@ -54,7 +55,12 @@ class Pair:
     def ends(self) -> tuple[Recorder, Recorder]:
         return self._ends["client"], self._ends["server"]
 
-    def set_option(self, option: int, value: int, level: int = socket.IPPROTO_TCP) -> None:
+    def reconnect(self) -> None:
+        self._ends.clear()
+        self.processes[0].start(self.ask(), "ask")
+        self.loop.run_for(10_000)
+
+    def set_option(self, option: int, value: int | bytes, level: int = socket.IPPROTO_TCP) -> None:
         for end in self.ends:
             end.transport.get_extra_info("socket").setsockopt(level, option, value)
 
@@ -183,3 +189,101 @@ def test_connections_share_the_bandwidth_of_a_link(pair: Pair) -> None:
     pair.loop.run_while(lambda: len(server.received) < 20_000)
 
     assert 3_000_000 <= pair.loop.now_us - began_us < 3_100_000
+
+
+def test_lost_large_segment_blocks_only_its_connection_and_direction(pair: Pair) -> None:
+    client, server = pair.ends
+    pair.network.link(pair.context, pair.there).split_permille = 1000
+    pair.network.limit_packets(pair.context, pair.there, PACKET_BYTES)
+    parts = [b"a" * PACKET_BYTES, b"b" * (PACKET_BYTES + 1), b"c"]
+
+    for part in parts:
+        client.transport.write(part)
+    server.transport.write(bytes(50_000))
+    pair.reconnect()
+    pair.ends[0].transport.write(b"small")
+    pair.loop.run_for(5_000_000)
+
+    assert (parts[0], bytes(50_000), b"small") == (server.received, client.received, pair.ends[1].received)
+    pair.network.mend_all()
+    pair.loop.run_for(6_000_000)
+    assert b"".join(parts) == server.received
+
+
+@needs_user_timeout
+def test_black_hole_ends_both_sides_of_a_connection_with_timeouts(pair: Pair) -> None:
+    client, server = pair.ends
+    pair.set_option(socket.SO_KEEPALIVE, 1, socket.SOL_SOCKET)
+    for option, value in (*zip(PROBING, (1, 1, 2), strict=True), (socket.TCP_USER_TIMEOUT, 1_000)):
+        pair.set_option(option, value)
+    pair.network.limit_packets(pair.context, pair.there, PACKET_BYTES)
+
+    client.transport.write(bytes(5_000))
+    pair.loop.run_for(500_000)
+    # The retransmission after the repair of another fault is lost too, and must not restart the timeout.
+    pair.network.on_link_restored(pair.there)
+    pair.loop.run_for(510_000)
+
+    assert isinstance(client.lost.result(), TimeoutError) and not server.lost.done()
+    pair.loop.run_for(1_000_000)
+    assert isinstance(server.lost.result(), ConnectionResetError)
+
+
+@pytest.mark.parametrize("lingers", [True, False])
+def test_data_of_a_closed_socket_arrives_after_the_repair_unless_it_was_aborted(pair: Pair, lingers: bool) -> None:
+    client, server = pair.ends
+    pair.set_option(socket.SO_LINGER, struct.pack("ii", not lingers, 0), socket.SOL_SOCKET)
+    pair.network.limit_packets(pair.context, pair.there, PACKET_BYTES)
+
+    client.transport.write(bytes(5_000))
+    pair.loop.run_for(1_000_000)
+    client.transport.abort()
+    pair.loop.run_for(1_000_000)
+    assert lingers != server.lost.done()
+    pair.network.mend_all()
+    pair.loop.run_for(5_000_000)
+
+    assert (5_000 if lingers else 0) == len(server.received)
+
+
+def test_old_address_is_silent_until_its_new_owner_resets_the_connection(pair: Pair) -> None:
+    client, _ = pair.ends
+    third = pair.network.new_host("h3", "10.0.0.3")
+
+    pair.network.move({pair.there: "10.0.0.9"})
+    client.transport.write(b"to nobody")
+    asking = pair.processes[0].start(pair.ask(), "ask")
+    pair.loop.run_for(2_000_000)
+    assert not client.lost.done() and not asking.done()
+    pair.network.move({third: "10.0.0.2"})
+    pair.loop.run_for(3_000_000)
+
+    assert isinstance(client.lost.result(), ConnectionResetError)
+    assert isinstance(asking.exception(), ConnectionRefusedError)
+
+
+def test_name_keeps_its_address_until_the_record_is_updated(pair: Pair) -> None:
+    def look_up() -> list[str]:
+        looking = pair.processes[0].start(pair.loop.getaddrinfo("h2", PORT), "look up")
+        pair.loop.run_for(1_000)
+        return [each[4][0] for each in looking.result()]
+
+    pair.network.move({pair.there: "10.0.0.9"})
+    assert look_up() == ["10.0.0.2"]
+    pair.network.update_record(pair.there)
+    assert look_up() == ["10.0.0.9"]
+
+
+@pytest.mark.parametrize("do_fail", [True, False])
+def test_broken_resolver_delays_only_the_names_at_its_host(pair: Pair, do_fail: bool) -> None:
+    pair.context.lookup_s, pair.context.do_lookups_fail = 10.0, do_fail
+
+    name, address, elsewhere = (
+        pair.processes[number].start(pair.loop.getaddrinfo(host, PORT), "look up")
+        for number, host in ((0, "h2"), (0, "10.0.0.2"), (1, "h2"))
+    )
+    pair.loop.run_for(9_900_000)
+
+    assert not name.done() and address.result() == elsewhere.result()
+    pair.loop.run_for(200_000)
+    assert do_fail == isinstance(name.exception(), socket.gaierror)

@@ -173,3 +173,19 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert len(digests) == 1
     with mufakat_world(seed=8) as world:
         assert (world.loop.digest, world.loop.events) not in digests
+
+
+def test_nodes_that_know_each_other_by_name_follow_a_new_address() -> None:
+    with mufakat_world(1, groups=("lock",), settings={"MUFAKAT_CLUSTER_ID": "ours"}, by_name=True) as world:
+        node, foreign = world.nodes["n2"], world.add_foreign_node("n2")
+        old = node.host.address
+
+        world.swap_addresses(node, foreign)
+        foreign.start()
+        world.until(lambda: foreign.is_serving, 5.0, "the other cluster serves")
+        world.heal()
+        world.until_all_serve()
+
+        assert old == foreign.host.address != node.host.address
+        assert [node.host.address] == world.network.records["n2"]
+        assert not world.failures
