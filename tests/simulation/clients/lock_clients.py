@@ -5,7 +5,7 @@ counted from the time of the request, because the hold cannot have begun earlier
 
 - These intervals never overlap for conflicting owners, and fencing tokens increase.
 - At most one hold completes the work of a once-per-period lock.
-- The holders of a lock with slots (a semaphore) never have more slots than exist.
+- The holders of a lock with slots (a semaphore) never have more slots than any of them allows.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ TTLS_S: tuple[float | None, ...] = (0.3, 0.8, 2.0, 5.0)
 WAITS_S = (0.0, 0.3, 1.0, 3.0)
 #: Interval at which a new once-per-period job becomes due.
 ONCE_US = 1_000_000
-#: Number of slots of each semaphore.
-SLOTS = 3
+#: The values of `slots` with which clients request each semaphore.
+SLOTS = (2, 3, 3, 4)
 #: Wait times for the requests that a client abandons.
 LONG_WAITS_S = (1.0, 3.0, 8.0)
 
@@ -48,8 +48,8 @@ class LockRecord:
     together: set[str] = field(default_factory=set)
     #: For each once-per-period key, the tokens of the holds that successfully marked the work as done.
     done: dict[str, set[int]] = field(default_factory=dict)
-    #: For each semaphore, the known holds as (start in microseconds, end in microseconds, number of slots).
-    shares: dict[str, list[tuple[int, int, int]]] = field(default_factory=dict)
+    #: For each semaphore, the known holds as (start in microseconds, end in microseconds, `take`, `slots`).
+    shares: dict[str, list[tuple[int, int, int, int]]] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -151,16 +151,17 @@ class LockClient(Client):
 
     async def _share(self) -> None:
         random, owner = self.random, self.new_key()
-        key, take, ttl_s = f"shared{random.randrange(2)}", random.randint(1, SLOTS), random.choice((0.3, 0.8, 2.0))
+        key, slots, ttl_s = f"shared{random.randrange(2)}", random.choice(SLOTS), random.choice((0.3, 0.8, 2.0))
+        take = random.randint(1, slots)
         wait_s, asked_us = random.choice(WAITS_S), self.now_us
-        body = {"key": key, "client_id": owner, "ttl": ttl_s, "wait": wait_s, "slots": SLOTS, "take": take}
+        body = {"key": key, "client_id": owner, "ttl": ttl_s, "wait": wait_s, "slots": slots, "take": take}
         told = await self.settle("/lock/acquire", body, wait_s=wait_s, key=self.new_key())
         if not told["ok"]:
             return
         told_us = self.now_us
         await asyncio.sleep(random.random() * 0.3)
         until_us = min(self.now_us, asked_us + certain_us(ttl_s))
-        self.run.locks.shares.setdefault(key, []).append((told_us, until_us, take))
+        self.run.locks.shares.setdefault(key, []).append((told_us, until_us, take, slots))
         self.world.count("slots taken")
         await self.settle("/lock/release", {"key": key, "client_id": owner, "token": told["token"]})
 
@@ -372,9 +373,10 @@ def check_locks(run: Run) -> None:
             run.fail(f"{key} was done {len(tokens)} times, with the tokens {sorted(tokens)}")
     for key, shares in run.locks.shares.items():
         for now_us, *_ in shares:
-            taken = sum(take for since_us, until_us, take in shares if since_us <= now_us < until_us)
-            if taken > SLOTS:
-                run.fail(f"{taken} of {SLOTS} slots of {key} were taken at {now_us}")
+            held = [(take, slots) for since_us, until_us, take, slots in shares if since_us <= now_us < until_us]
+            taken, lowest = sum(take for take, _ in held), min((slots for _, slots in held), default=0)
+            if taken > lowest:
+                run.fail(f"{taken} of {lowest} slots of {key} were taken at {now_us}")
     by_key: dict[str, list[Hold]] = {}
     for hold in run.locks.holds:
         by_key.setdefault(hold.key, []).append(hold)

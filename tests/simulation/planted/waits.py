@@ -131,7 +131,7 @@ BUGS = (
     Bug(
         "slots_are_not_counted",
         "services.lock.replicated.records:Lock.admits",
-        "return not first.slots or self.taken + asked.take <= first.slots",
+        "return self.taken + asked.take <= min(asked.slots, self.slots)",
         "return True",
         group="lock",
         symptom="more have a lock at one time than it has slots",
