@@ -51,8 +51,8 @@ class Client(ClientBase):
                 has ended without an error, acquiring the lock with the same label raises `AlreadyDone`. With
                 `shared` or `slots`, all holders that have started by then do the work. A lock remembers only its
                 last period.
-            slots: use the lock as a semaphore with this many slots. All holders must pass the same number. A caller
-                with a different number waits until all current holders have released the lock.
+            slots: use the lock as a semaphore with this many slots. If callers pass different numbers, the lowest
+                one among the holders and the caller applies.
             take: the number of slots to acquire atomically.
             value: text that other clients see in `Lock.watch`, such as the address of a leader. At most 4 KiB.
 
