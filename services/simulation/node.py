@@ -144,6 +144,7 @@ class Node:
             random=Random(f"{self._seed} {self.name} {self.start_count}"),
             files=self.disk.files,
             threads=self._threads.of(process),
+            look_up=self._look_up,
             open_files_max=lambda: self.host.descriptors_max,
             is_hung_up=lambda connection: connection.has_hung_up(),
             look_at_disk=self._look_at_disk,
@@ -153,6 +154,9 @@ class Node:
         work = serve(settings, environment, stop, on_made=self._on_made, on_serving=self._on_serving)
         serving = process.start(work, "serve")
         serving.add_done_callback(lambda task: self._on_end(process, task))
+
+    async def _look_up(self, host: str) -> list[str]:
+        return [address[0] for *_, address in await self._loop.getaddrinfo(host, None)]
 
     def stop(self) -> None:
         """Begins a graceful shutdown, like SIGTERM. The process exits some time later."""
