@@ -9,6 +9,7 @@ from asyncio.subprocess import PIPE, STDOUT
 from collections.abc import AsyncGenerator, Iterator
 from concurrent.futures import wait
 from threading import Event, current_thread
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -125,6 +126,50 @@ async def test_forked_child_can_use_the_client_without_affecting_its_parent():
         assert sent[0].socket is sent[2].socket is not sent[1].socket
         assert 3 == len({asked.options["idempotency_key"] for asked in sent})
         assert 1 == len(node.of("lock.release"))
+
+
+#: Imitates macOS, where a child does not inherit a kqueue. Python closes its object since 3.12.1.
+WITHOUT_SELECTORS = """
+import os, selectors, sys
+import mufakat.sync
+
+class Selector(selectors.EpollSelector):
+    def __init__(self):
+        super().__init__()
+        made.append(self._selector)
+
+made, selectors.DefaultSelector = [], Selector
+clients = [mufakat.sync.connect(sys.argv[1]) for _ in range(3)]
+for client in clients[:2]:
+    client.queue("q").send("parent")
+child = os.fork()
+for client in clients:
+    client.queue("q").send("parent" if child else "child")
+    client.close()
+if child:
+    assert os.waitpid(child, 0)[1] == 0
+else:
+    os._exit(0)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="needs epoll")
+@pytest.mark.parametrize("lose", ["each.close()", "os.close(each.fileno())"])
+async def test_forked_child_can_use_a_client_whose_selector_it_has_not_inherited(lose):
+    # This handler must run before the library's.
+    first = f"import os; os.register_at_fork(after_in_child=lambda: [{lose} for each in made])"
+    async with scripted() as (_, node):
+        assert "" == await output_of(first + WITHOUT_SELECTORS, node, "-W", "ignore::DeprecationWarning")
+
+        assert ["child"] * 3 + ["parent"] * 5 == sorted(node.values_of("queue.push", "payload"))
+
+
+def test_sync_client_names_eventlet_when_it_refuses_it(monkeypatch):
+    monkeypatch.setitem(sys.modules, "eventlet.patcher", SimpleNamespace(is_monkey_patched="thread".__eq__))
+
+    with pytest.raises(RuntimeError, match="does not support eventlet"):
+        mufakat.sync.connect("http://127.0.0.1:1").queue("q").send(1)
 
 
 async def test_client_cannot_be_used_in_two_running_event_loops():

@@ -28,6 +28,13 @@ def has_greenlets() -> bool:
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
+def check_no_eventlet() -> None:
+    """Raises `RuntimeError` if eventlet has patched `threading`, so that an event loop would run in a greenlet."""
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher is not None and patcher.is_monkey_patched("thread"):
+        raise RuntimeError("Mufakat does not support eventlet. Use gevent or threads instead.")
+
+
 def has_green_sockets() -> bool:
     """Returns True if a socket may belong to the hub of one thread, or if its wait may block other greenlets."""
     if "greenlet" not in sys.modules:

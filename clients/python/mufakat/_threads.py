@@ -27,7 +27,7 @@ from time import monotonic
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from ._system_threads import Hub, fulfil, has_greenlets, original, shared_future, start_thread
+from ._system_threads import Hub, check_no_eventlet, fulfil, has_greenlets, original, shared_future, start_thread
 from .errors import Unavailable
 
 Result = TypeVar("Result")
@@ -160,6 +160,58 @@ class _Leftovers:
 _leftovers = _Leftovers()
 
 
+class _LoopThread:
+    """An event loop in a thread of its own."""
+
+    def __init__(self) -> None:
+        check_no_eventlet()
+        self._selector = original("selectors", "DefaultSelector")()
+        self.loop = asyncio.SelectorEventLoop(self._selector)
+        self.loop.set_exception_handler(_log_loop_error)
+        self._is_stopped = False
+        self._join = start_thread(self._thread_main, "mufakat")
+
+    def call_soon(self, function: Callable[..., object], *arguments: object) -> None:
+        # RuntimeError means that the event loop is closed, which has cancelled all coroutines.
+        with suppress(RuntimeError):
+            self.loop.call_soon_threadsafe(function, *arguments)
+
+    def stop(self) -> None:
+        """Cancels all coroutines, and waits for the end of the thread."""
+        self._is_stopped = True
+        self.call_soon(self.loop.stop)
+        self._join()
+
+    def disown(self) -> None:
+        """In a forked child, redirects the loop's descriptors to /dev/null, because the parent still uses them.
+
+        Otherwise, closing a transport in the child would also remove it from the parent's selector.
+        """
+        descriptors = {key.fd for key in self._selector.get_map().values()}
+        # A child does not inherit a kqueue. Since Python 3.12.1, its object is then closed and has no descriptor.
+        with suppress(ValueError):
+            descriptors.add(self._selector.fileno())
+        nothing = os.open(os.devnull, os.O_RDWR)
+        for each in descriptors - {nothing}:
+            os.dup2(nothing, each, inheritable=False)
+        # In an older Python, the kqueue's object will close its former number, so that number must stay in use.
+        if nothing not in descriptors:
+            os.close(nothing)
+        self.loop.set_exception_handler(lambda *_: None)
+
+    def _thread_main(self) -> None:
+        while not self._is_stopped:
+            # `sys.exit()` in a task stops the loop. Restart it, so that the task's caller gets the exception.
+            with suppress(SystemExit, KeyboardInterrupt):
+                self.loop.run_forever()
+        if tasks := asyncio.all_tasks(self.loop):
+            for task in tasks:
+                task.cancel()
+            self.loop.run_until_complete(asyncio.wait(tasks))
+        self.loop.run_until_complete(self.loop.shutdown_asyncgens())
+        self.loop.close()
+
+
 class Portal:
     """Runs coroutines for synchronous callers in an event loop thread. A forked child starts its own thread."""
 
@@ -168,13 +220,10 @@ class Portal:
         _portals.add(self)
 
     def _prepare(self) -> None:
-        self._selector = original("selectors", "DefaultSelector")()
-        self._loop = asyncio.SelectorEventLoop(self._selector)
-        self._loop.set_exception_handler(_log_loop_error)
-        #: Waits for the end of the thread. The first call starts the thread.
-        self._join: Callable[[], object] | None = None
+        #: The first call starts the thread.
+        self._thread: _LoopThread | None = None
         self.is_stopped: bool = False
-        #: Guards `_join` and `is_stopped`. Reentrant, because a finalizer may start a coroutine while it is held.
+        #: Guards `_thread` and `is_stopped`. Reentrant, because a finalizer may start a coroutine while it is held.
         self._lock = RLock()
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
@@ -228,22 +277,26 @@ class Portal:
         before = _HUB.set(hub)
         try:
             with self._lock:
-                if self.is_stopped:
-                    work.close()
-                    raise Unavailable("The client was closed.")
-                if self._join is None:
-                    self._join = start_thread(self._thread_main, "mufakat")
-                return (asyncio.run_coroutine_threadsafe if hub is None else hub.run)(work, self._loop)
+                return (asyncio.run_coroutine_threadsafe if hub is None else hub.run)(work, self._loop_for(work))
         finally:
             _HUB.reset(before)
 
+    def _loop_for(self, work: Coroutine[Any, Any, Any]) -> asyncio.AbstractEventLoop:
+        try:
+            if self.is_stopped:
+                raise Unavailable("The client was closed.")
+            self._thread = self._thread or _LoopThread()
+        except BaseException:
+            work.close()
+            raise
+        return self._thread.loop
+
     def _call_soon(self, function: Callable[..., object], *arguments: object) -> None:
-        # RuntimeError means that the event loop is closed, which has cancelled all coroutines.
-        with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(function, *arguments)
+        if self._thread is not None:
+            self._thread.call_soon(function, *arguments)
 
     def is_own_thread(self) -> bool:
-        return asyncio._get_running_loop() is self._loop
+        return self._thread is not None and asyncio._get_running_loop() is self._thread.loop
 
     def each(self, items: AsyncGenerator[Result, None]) -> Iterator[Result]:
         """Iterates over an async generator from synchronous code."""
@@ -266,23 +319,14 @@ class Portal:
         """Cancels all running coroutines and rejects new ones."""
         with self._lock:
             self.is_stopped = True
-        if self._join is None:
-            self._loop.close()
-            return
-        self._call_soon(self._loop.stop)
-        self._join()
+        if self._thread is not None:
+            self._thread.stop()
 
     def on_forked(self) -> None:
         if self.is_stopped:
             return
-        # The parent still uses the inherited descriptors, so redirect the child's copies to /dev/null. Otherwise,
-        # closing a transport in the child would also remove it from the parent's selector.
-        nothing = os.open(os.devnull, os.O_RDWR)
-        for key in self._selector.get_map().values():
-            os.dup2(nothing, key.fd)
-        os.dup2(nothing, self._selector.fileno())
-        os.close(nothing)
-        self._loop.set_exception_handler(lambda *_: None)
+        if self._thread is not None:
+            self._thread.disown()
         self._prepare()
 
     def _wait(self, future: Future[Result]) -> Result:
@@ -295,18 +339,6 @@ class Portal:
         except BaseException:
             future.cancel()
             raise
-
-    def _thread_main(self) -> None:
-        while not self.is_stopped:
-            # `sys.exit()` in a task stops the loop. Restart it, so that the task's caller gets the exception.
-            with suppress(SystemExit, KeyboardInterrupt):
-                self._loop.run_forever()
-        if tasks := asyncio.all_tasks(self._loop):
-            for task in tasks:
-                task.cancel()
-            self._loop.run_until_complete(asyncio.wait(tasks))
-        self._loop.run_until_complete(self._loop.shutdown_asyncgens())
-        self._loop.close()
 
 
 _portals: WeakSet[Portal] = WeakSet()
