@@ -81,9 +81,9 @@ async def pause_after(error: MufakatError, source: Source | str, client: ClientB
     """Logs a temporary error and sleeps before the caller retries. Raising it could abort a worker's running tasks.
 
     Raises:
-        MufakatError: the error is permanent, because access was denied or the client is closed.
+        MufakatError: the error is permanent, because the request is invalid or forbidden, or the client is closed.
     """
-    if error.reason in ("unauthenticated", "forbidden") or client.calls.nodes.is_closed:
+    if error.reason in ("bad_request", "unauthenticated", "forbidden") or client.calls.nodes.is_closed:
         raise error
     queues = repr(source) if isinstance(source, str) else source
     logger.warning("cannot receive from queue %s, will retry: %s", queues, error)

@@ -39,12 +39,14 @@ import mufakat
 from . import sync
 from ._adapters import acknowledge, group_in
 from ._celery.address import client_of, with_token, without_token
+from ._celery.envelope import message_in, payload_of
 from ._celery.prefetch import Prefetcher, Waker, take_one
 from ._celery.routing import Declarations, RoutingChannel
 from ._celery.settling import Settler
-from ._celery.transient import CACHE_REPLY_SUFFIX, Mailbox, TransientMessage, is_reply_queue, is_result_queue, publish
+from ._celery.transient import Mailbox, TransientMessage, publish
 from ._connection.link import Unreachable
 from ._consuming.source import Source
+from ._system_threads import check_no_eventlet
 from .errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 from .messages import END_SECONDS, Message
 
@@ -55,6 +57,9 @@ if find_spec("celery") is not None:
 
 #: The longest delay and TTL that the cluster accepts. Beyond that, the Celery worker enforces `eta` and expiry.
 TASK_SECONDS_MAX = 366 * 86_400.0
+#: The cluster's longest visibility timeout. With Redis, the option must exceed each `eta` and each task's duration.
+#: Here it only tells when a silent worker counts as crashed, so a higher value can be lowered.
+VISIBILITY_SECONDS_MAX = 12 * 3_600.0
 
 #: A task is dropped unless its expiry is at least this long after its `eta`. This is the resolution of node clocks.
 SOON_SECONDS = 0.001
@@ -275,12 +280,12 @@ class Channel(RoutingChannel):
         if ttl is not None and ttl - delay < SOON_SECONDS:
             # Drop the task, because it expires before it is due.
             return
-        name = queue.removesuffix(CACHE_REPLY_SUFFIX)
-        if is_reply_queue(name) and (name != queue or not is_result_queue(name)):
-            publish(self._transport.site, self._transport.prefix, name, message, ttl)
+        declared = self._transport.declared
+        if mailbox := declared.mailbox_of(queue):
+            publish(declared.site, declared.prefix, mailbox, message, ttl)
             return
-        if is_result_queue(properties.get("reply_to") or ""):
-            properties["reply_to"] += CACHE_REPLY_SUFFIX
+        if reply_to := properties.get("reply_to"):
+            properties["reply_to"] = declared.reply_address(reply_to)
         # The exclusive queue of a crashed program is never deleted, so its messages must expire.
         if ttl is None and (is_exclusive or properties.get("delivery_mode") == TRANSIENT):
             ttl = delay + TRANSIENT_SECONDS
@@ -289,7 +294,7 @@ class Channel(RoutingChannel):
         # a delay if the date is close to one of these limits.
         has_date = 0 < delay < min(ttl or inf, TASK_SECONDS_MAX) - SKEW_SECONDS_MAX
         self._transport.site.queue(self._transport.prefix + queue).send(
-            message,
+            payload_of(message),
             delay=0.0 if has_date else min(delay, TASK_SECONDS_MAX),
             at=eta if has_date else None,
             priority=self._get_message_priority(message),
@@ -319,6 +324,8 @@ class Transport(virtual.Transport):
     )
 
     def __init__(self, client: Any, **options: Any) -> None:
+        # Refuse early, before a worker has started anything that it must shut down.
+        check_no_eventlet()
         super().__init__(client, **options)
         self._address, token = without_token(client.hostname or "")
         more = dict(client.transport_options)
@@ -328,7 +335,7 @@ class Transport(virtual.Transport):
         client.transport_options = {name: value for name, value in more.items() if name != "token"}
         visibility = more.get("visibility_timeout")
         #: With None, the setting of each queue applies.
-        self.visibility: float | None = None if visibility is None else float(visibility)
+        self.visibility: float | None = None if visibility is None else min(float(visibility), VISIBILITY_SECONDS_MAX)
         self.prefix: str = more.get("name_prefix", "")
         #: Unacknowledged messages by delivery tag.
         self.taken: dict[str, Taken] = {}
@@ -434,7 +441,7 @@ class Transport(virtual.Transport):
 
     def tagged(self, taken: Taken) -> dict[str, Any]:
         """Converts a received message to kombu's format, and registers its delivery tag."""
-        raw: dict[str, Any] = taken.payload
+        raw: dict[str, Any] = message_in(taken.payload)
         tag = f"{taken.id}-{next(self._tag_numbers)}"
         raw["properties"]["delivery_tag"] = tag
         raw["properties"]["delivery_info"]["redelivered"] = taken.delivery > 1

@@ -5,10 +5,12 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import Future
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import quote
-from uuid import NAMESPACE_DNS, uuid3
+from uuid import NAMESPACE_DNS, uuid3, uuid5
 
 import pytest
 from aiohttp import web
@@ -17,9 +19,10 @@ from celery.utils.time import maybe_make_aware
 from kombu import Connection, Consumer, Exchange, Message, Queue
 from kombu.exceptions import OperationalError
 
-import mufakat.celery  # noqa: F401 makes mufakat:// known
+import mufakat.celery
 from mufakat import sync
 from mufakat._celery import transient
+from mufakat_server.services.queue.replicated.limits import VISIBILITY_MS_MAX
 from tests.cluster.tools import wait_until
 from tests.library.brokers import url_of
 from tests.library.scripted import ScriptedNode
@@ -328,8 +331,65 @@ def test_result_is_sent_through_the_cache_or_a_queue_as_the_sender_expects(url, 
         producer.publish("told", routing_key=asks["payload"]["properties"]["reply_to"])
         producer.publish("queued", routing_key=waits)
 
-        assert "told" == connection.default_channel.basic_get(waits, no_ack=True).payload
+        results = Queue(waits, auto_delete=True)(connection.default_channel)
+        results.declare()
+        assert "told" == results.get(no_ack=True).payload
     assert mk.queue(waits).stats()["ready"] == 1
+
+
+@pytest.mark.parametrize("make_uuid", [uuid3, uuid5])
+@pytest.mark.parametrize("is_bound", [False, True])
+@pytest.mark.parametrize("auto_delete", [False, True])
+def test_queue_named_like_a_result_queue_gets_messages_and_replies(url, key, make_uuid, is_bound, auto_delete):
+    name = str(make_uuid(NAMESPACE_DNS, key))
+    queue = Queue(name, Exchange(key if is_bound else ""), routing_key=name, auto_delete=auto_delete)
+    with Connection(url) as sender, Connection(url) as receiver:
+        publish(sender, [queue], 1)
+        sender.Producer().publish("request", routing_key=key, reply_to=name)
+        request = receiver.default_channel.basic_get(key, no_ack=True)
+        receiver.Producer().publish("reply", routing_key=request.properties["reply_to"])
+
+        assert {0, "reply"} == {message.payload for message in received(receiver, queue, 2)}
+
+
+@pytest.mark.parametrize("value", ["half \ud83d", "caf\udce9.txt", float("inf")], ids=ascii)
+@pytest.mark.parametrize("kind", ["direct", "fanout"])
+def test_header_that_json_cannot_carry_arrives_unchanged(url, key, kind, value):
+    queue = Queue(key, Exchange(key, kind), routing_key=key)
+    messages = []
+    with Connection(url) as connection, Consumer(connection, [queue], on_message=messages.append):
+        # A broadcast reaches only a consumer that already listens.
+        while not messages:
+            connection.Producer().publish([value], exchange=queue.exchange, routing_key=key, headers={"a": value})
+            with suppress(TimeoutError):
+                connection.drain_events(timeout=0.1)
+
+    assert ([value], {"a": value}) == (messages[0].payload, messages[0].headers)
+
+
+def test_transport_refuses_eventlet_before_it_connects(url, monkeypatch):
+    monkeypatch.setitem(sys.modules, "eventlet.patcher", SimpleNamespace(is_monkey_patched="thread".__eq__))
+
+    with pytest.raises(RuntimeError, match="does not support eventlet"):
+        Connection(url).as_uri()
+
+
+def test_visibility_timeout_above_the_limit_of_the_cluster_is_lowered(url, key):
+    (queue,) = queues_of(key, 1)
+    with Connection(url, transport_options={"visibility_timeout": 86_400}) as connection:
+        publish(connection, [queue], 1)
+
+        assert [0] == [message.payload for message in received(connection, queue, 1)]
+        assert VISIBILITY_MS_MAX / 1000 == connection.transport.visibility
+
+
+def test_consumer_raises_if_the_cluster_calls_its_subscription_invalid(url, key, monkeypatch):
+    monkeypatch.setattr(mufakat.celery, "VISIBILITY_SECONDS_MAX", 86_400)
+    with (
+        Connection(url, transport_options={"visibility_timeout": 86_400}) as connection,
+        pytest.raises(mufakat.Refused, match="visibility"),
+    ):
+        received(connection, queues_of(key, 1)[0], 1)
 
 
 def test_polling_skips_a_foreign_message_and_keeps_it_as_a_dead_letter(url, mk, key):

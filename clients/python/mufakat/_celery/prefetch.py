@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from base64 import b64decode
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, Literal
-
-import msgspec
+from typing import Any
 
 import mufakat
 
@@ -25,6 +22,7 @@ from .._arguments import seconds
 from .._consuming.source import Source
 from ..errors import MufakatError
 from ..messages import END_SECONDS, Consumer, Message
+from .envelope import checked_message_in
 
 
 class Waker:
@@ -116,7 +114,7 @@ class Prefetcher:
             except MufakatError as error:
                 await pause_after(error, source, client)
                 continue
-            if decoded(message, _checked_envelope, client):
+            if decoded(message, checked_message_in, client):
                 self._add(message)
 
     def _add(self, message: Message[Any]) -> None:
@@ -146,27 +144,6 @@ class Prefetcher:
 async def take_one(client: mufakat.Client, queue: str, visibility: float | None) -> Message[Any] | None:
     """Receives one message, without a subscription and without waiting."""
     while (message := await client.queue(queue, visibility=visibility).take()) is not None:
-        if decoded(message, _checked_envelope, client):
+        if decoded(message, checked_message_in, client):
             return message
     return None
-
-
-class _Properties(msgspec.Struct):
-    delivery_info: dict[str, Any]
-    body_encoding: Literal["base64", ""] | None = None
-
-
-class _Envelope(msgspec.Struct, rename="kebab"):
-    properties: _Properties
-    body: Any = None
-    headers: dict[str, Any] | None = None
-    content_type: str | None = None
-    content_encoding: str | None = None
-
-
-def _checked_envelope(payload: Any) -> Any:
-    """Returns the payload, or raises if it lacks kombu's format. Any client can send other JSON to the queue."""
-    envelope = msgspec.convert(payload, _Envelope)
-    if envelope.body and envelope.properties.body_encoding:
-        b64decode(envelope.body.encode())
-    return payload

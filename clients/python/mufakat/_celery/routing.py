@@ -26,7 +26,7 @@ from ..messages import END_SECONDS
 from . import bindings as _celery_bindings
 from .binding_store import Binding
 from .bindings import Bindings
-from .transient import is_reply_queue, publish
+from .transient import CACHE_REPLY_SUFFIX, is_generated, may_be_result_queue, publish
 
 #: Minimum interval between warnings about unroutable messages, per connection and exchange.
 WARNING_SECONDS = 60.0
@@ -63,6 +63,8 @@ class Declarations:
         self.queues: dict[str, float] = {}
         #: Queues that are deleted when this connection closes.
         self.exclusive: set[str] = set()
+        #: Celery's result queues. They have `auto_delete`, and no binding. A task queue always has a binding.
+        self.results: set[str] = set()
         #: Maps each broadcast queue to its fanout exchange.
         self.fanouts: dict[str, str] = {}
         #: The time of the last warning about an unroutable message, by exchange.
@@ -71,7 +73,20 @@ class Declarations:
 
     def is_transient(self, queue: str) -> bool:
         """Returns True for a broadcast or reply queue, whose messages are stored in Mufakat's cache instead."""
-        return queue in self.fanouts or is_reply_queue(queue)
+        return queue in self.fanouts or self.is_reply_queue(queue)
+
+    def is_reply_queue(self, queue: str) -> bool:
+        return queue in self.results or is_generated(queue)
+
+    def mailbox_of(self, routing_key: str) -> str | None:
+        """Returns the reply queue that gets a message through the cache, or None for a real queue."""
+        name = routing_key.removesuffix(CACHE_REPLY_SUFFIX)
+        return name if self.is_reply_queue(name) or (name != routing_key and may_be_result_queue(name)) else None
+
+    def reply_address(self, queue: str) -> str:
+        """Returns the `reply_to` of a request. Celery does not always declare its result queue before it sends."""
+        is_result = queue in self.results or (queue not in self.queues and may_be_result_queue(queue))
+        return queue + CACHE_REPLY_SUFFIX if is_result else queue
 
     def stats(self, queue: str) -> Mapping[str, Any]:
         return self.site.queue(self.prefix + queue).stats()
@@ -125,14 +140,17 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
     def queue_declare(
         self, queue: str | None = None, passive: bool = False, exclusive: bool = False, **options: Any
     ) -> Any:
+        declared = self._declared
+        if queue and queue not in declared.queues and options.get("auto_delete") and may_be_result_queue(queue):
+            declared.results.add(queue)
         result = super().queue_declare(queue, passive, **options)
         if not passive:
             expires_ms = (options.get("arguments") or {}).get("x-expires")
-            is_temporary = exclusive or options.get("auto_delete") or expires_ms or is_reply_queue(result.queue)
+            is_temporary = exclusive or options.get("auto_delete") or expires_ms or is_generated(result.queue)
             seconds = _celery_bindings.LEASE_SECONDS + float(expires_ms or 0) / 1000
-            self._declared.queues[result.queue] = seconds if is_temporary else inf
+            declared.queues[result.queue] = seconds if is_temporary else inf
             if exclusive:
-                self._declared.exclusive.add(result.queue)
+                declared.exclusive.add(result.queue)
         return result
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
@@ -153,6 +171,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         declared.run(declared.bindings.remove_queue, queue)
         declared.queues.pop(queue, None)
         declared.exclusive.discard(queue)
+        declared.results.discard(queue)
         self._leave_fanout(queue)
 
     def after_reply_message_received(self, queue: str) -> None:
@@ -198,6 +217,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
     ) -> None:
         declared, exchange, key = self._declared, exchange or "amq.direct", routing_key or ""
         kind = self._type_of(exchange)
+        declared.results.discard(queue)
         if kind == "fanout":
             declared.fanouts[queue] = exchange
             # Store a binding only to tell the exchange's type to senders that have not declared the exchange.
@@ -207,7 +227,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         elif exchange == _EVENTS:
             super().queue_bind(queue, exchange, routing_key, arguments, **options)
         elif not _REPLIES.fullmatch(exchange):
-            seconds = declared.queues.get(queue, _celery_bindings.LEASE_SECONDS if is_reply_queue(queue) else inf)
+            seconds = declared.queues.get(queue, _celery_bindings.LEASE_SECONDS if is_generated(queue) else inf)
             is_plain = seconds == inf and kind == "direct" and exchange == key == queue
             binding = Binding(kind, key, queue, declared.owner if queue in declared.exclusive else "", is_plain)
             declared.bind(exchange, binding, _celery_bindings.PLAIN_LEASE_SECONDS if is_plain else seconds)

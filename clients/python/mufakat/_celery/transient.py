@@ -22,6 +22,7 @@ from .. import sync
 from .._adapters import pause_after
 from ..caches import Change
 from ..errors import MufakatError
+from .envelope import payload_of
 
 #: TTL of a broadcast, and of the workers' replies to it.
 BROADCAST_SECONDS = 60.0
@@ -30,31 +31,32 @@ RESULT_SECONDS = 86_400.0
 #: Page size for listing stored replies.
 PAGE_MAX = 1_000
 
-#: These patterns match the random names that Celery and kombu generate for reply queues (`kombu.common.oid_from`,
-#: `queue_declare`). They do not match names that a user chose.
+#: The form of the names that Celery generates for result queues (`kombu.common.oid_from`).
 _RESULT_QUEUE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
-_REPLY_QUEUE = re.compile(rf"(amq\.gen-.*|{_RESULT_QUEUE.pattern})(\.reply\..*\.pidbox)?")
+#: The names that kombu generates for an unnamed queue, and for the replies to control commands.
+_REPLY_QUEUE = re.compile(rf"amq\.gen-.*|{_RESULT_QUEUE.pattern}\.reply\..*\.pidbox")
 #: A sender appends this suffix to a task's `reply_to`, so that the worker returns the result through the cache.
 #: Senders with an older release of this library omit the suffix, and get the result in a real queue.
 CACHE_REPLY_SUFFIX = ".told"
 
 
-def is_result_queue(queue: str) -> bool:
-    """Returns True if Celery generated this queue name for task results."""
+def may_be_result_queue(queue: str) -> bool:
+    """Returns True if Celery may have generated this name. A user's queue can have the same form."""
     return _RESULT_QUEUE.fullmatch(queue) is not None
 
 
-def is_reply_queue(queue: str) -> bool:
+def is_generated(queue: str) -> bool:
+    """Returns True if the name alone shows that this is a reply queue."""
     return _REPLY_QUEUE.fullmatch(queue) is not None
 
 
 def publish(site: sync.Client, prefix: str, name: str, message: Mapping[str, Any], ttl: float | None = None) -> None:
     """Publishes a transient message to the exchange or reply queue `name`. `prefix` starts its cache key."""
-    is_result = is_reply_queue(name) and not name.endswith(".pidbox")
+    is_result = (may_be_result_queue(name) or is_generated(name)) and not name.endswith(".pidbox")
     ttl = ttl or (RESULT_SECONDS if is_result else BROADCAST_SECONDS)
     # Keys begin with a timestamp, so that messages are read in the order of publication.
     key = f"{time_ns():016x}{token_hex(4)}"
-    site.cache(prefix=_key_prefix(prefix, name)).put(key, message, ttl=ttl, evictable=False)
+    site.cache(prefix=_key_prefix(prefix, name)).put(key, payload_of(message), ttl=ttl, evictable=False)
 
 
 class TransientMessage:
