@@ -4,7 +4,7 @@ import contextlib
 import re
 import textwrap
 import time
-from collections.abc import Callable, Iterator, Sequence, Sized
+from collections.abc import Callable, Container, Iterator, Sequence, Sized
 from math import inf
 from typing import TypeVar
 
@@ -204,10 +204,7 @@ def wait_ready(
     ids = {node.id for node in nodes}
 
     def look(view: LocalView, waited: float) -> Reasons:
-        asked = [member for member in view.nodes if member.id in ids]
-        waiting = {each.id: why for each in asked if not each.is_removed and (why := each.reasons())}
-        _check_data(view, asked, waiting, waited)
-        return waiting
+        return _unready(view, ids, lambda member: {} if member.is_removed else member.reasons(), waited)
 
     return _wait(
         backend, look, count=len(ids), goal="ready", timeout_seconds=timeout_seconds, stuck_seconds=stuck_seconds
@@ -221,10 +218,8 @@ def wait_started(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: fl
 
     def look(view: LocalView, waited: float) -> Reasons:
         nonlocal unblocked_at
-        asked = [member for member in view.nodes if member.id in ids]
-        waiting = {each.id: why for each in asked if (why := each.reasons() or _all_reasons(each))}
-        _check_data(view, asked, waiting, waited)
-        obstacles = [text for each in asked if (text := _obstacle(view, each, waiting.get(each.id, {})))]
+        waiting = _unready(view, ids, _all_reasons, waited)
+        obstacles = [text for each in view.nodes if (text := _obstacle(view, each, waiting.get(each.id, {})))]
         if not obstacles:
             unblocked_at = waited
         elif waited - unblocked_at >= BLOCKED_SECONDS_MAX:
@@ -237,7 +232,7 @@ def wait_started(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: fl
 
 
 def _all_reasons(member: LocalNode) -> dict[str, str]:
-    return member.report.not_ready if member.report else {}
+    return member.reasons() or (member.report.not_ready if member.report else {})
 
 
 def _obstacle(view: LocalView, member: LocalNode, reasons: dict[str, str]) -> str:
@@ -251,8 +246,12 @@ def _obstacle(view: LocalView, member: LocalNode, reasons: dict[str, str]) -> st
     return ""
 
 
-def _check_data(view: LocalView, asked: Sequence[LocalNode], waiting: Reasons, waited: float) -> None:
-    """Raises ClusterError if one of the nodes cannot use its data."""
+def _unready(
+    view: LocalView, ids: Container[str], reasons_of: Callable[[LocalNode], dict[str, str]], waited: float
+) -> Reasons:
+    """Returns why these nodes are not ready. Raises ClusterError if one of them cannot use its data."""
+    asked = [member for member in view.nodes if member.id in ids]
+    waiting = {each.id: why for each in asked if (why := reasons_of(each))}
     # A node's release may be too old to read its data. Wait for all nodes, to report every such node.
     if all(each.report for each in asked) and (too_old := view.too_old(waiting)):
         raise ClusterError(too_old)
@@ -261,6 +260,7 @@ def _check_data(view: LocalView, asked: Sequence[LocalNode], waiting: Reasons, w
     # Before reporting damage, give the healthy nodes time to become ready, because a repair needs them.
     if damaged.keys() & waiting and (waiting.keys() <= damaged.keys() or waited > ELECTION_SECONDS_MAX):
         raise ClusterError(_describe_damage(damaged))
+    return waiting
 
 
 def _describe_damage(damaged: dict[str, dict[str, str]]) -> str:

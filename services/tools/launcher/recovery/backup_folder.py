@@ -130,20 +130,20 @@ def check_replacement(file: Path, backups: Sequence[Backup], *, may_lag: bool) -
         problem = f"{file} also has {', '.join(sorted(lacking))}."
     elif lost := [each for group in new for each in _last_backups(group, new[group], {file: old}, verify)]:
         problem = f"{' '.join(_describe(lost))} The cluster may have lost that data."
-    elif may_lag and (newer := _newer_groups(file, backups)):
+    elif may_lag and (newer := _newer_groups(file, backups, verify)):
         problem = f"{file} has a later state of {', '.join(newer)} than this disk."
     else:
         return
     raise Conflict(f"No backup was written: {problem} Choose another FILE, or delete that one if you do not need it.")
 
 
-def _newer_groups(file: Path, backups: Sequence[Backup]) -> list[str]:
+def _newer_groups(file: Path, backups: Sequence[Backup], verify: Callable[[Path], list[Backup]]) -> list[str]:
     """Returns the groups of `file` that are further in the same log. A damaged file has none."""
     new = {(each.head.group, each.meta.configuration.group_id): each.meta for each in backups}
     with suppress(StorageError):
         return [
             old.head.group
-            for old in verify_all(file)
+            for old in verify(file)
             if (meta := new.get((old.head.group, old.meta.configuration.group_id)))
             and (old.meta.term, old.meta.index) > (meta.term, meta.index)
         ]
