@@ -54,6 +54,9 @@ class ServiceMachine(Protocol):
 
     def apply(self, context: ApplyContext, command: Any) -> CommandResult: ...
 
+    def on_raised(self, before: int, version: int) -> None:
+        """Adapts the state to the rules of a new log version."""
+
     def can_batch(self, command: Any) -> bool:
         """Returns True if the command may be batched with others in one log entry. The proposing node calls this.
         Only cheap commands qualify, because the whole entry is applied without a pause."""
@@ -351,9 +354,7 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
         if version > self.version:
             self.leave_version0(context)
             before, self.version = self.version, version
-            # A service has this method if a new version changes its state.
-            if on_raised := getattr(self.inner, "on_raised", None):
-                on_raised(before, version)
+            self.inner.on_raised(before, version)
             context.events.append((RAISED_TOPIC, version))
         return {"ok": True, "version": self.version}
 
