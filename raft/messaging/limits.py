@@ -33,6 +33,8 @@ FRAME_BYTES_MAX = 256 << 10
 FRAME_MESSAGES_MAX = 256
 #: A snapshot file is sent in chunks of this size.
 CHUNK_BYTES = 256 << 10
+#: A message of this size fills a whole packet, even on a network with jumbo frames.
+LARGE_BYTES = 10 << 10
 
 
 def check_limits(config: CoreConfig) -> None:

@@ -160,5 +160,9 @@ class Transport(Protocol):
     async def start_transfer(self, to: NodeId, successor: NodeId) -> TransferReply:
         """Asks the leader `to` to transfer its leadership."""
 
-    async def inquire(self, to: NodeId, question: bytes) -> bytes:
-        """Sends a service's query to the same service on a peer."""
+    async def inquire(self, to: NodeId, question: bytes, timeout_s: float | None = None) -> bytes:
+        """Sends a service's query to the same service on a peer. `timeout_s` replaces the short default timeout."""
+
+    def arrived_bytes(self, peer: NodeId) -> int:
+        """Returns a count that grows while a large message arrives: a frame from `peer`, or a snapshot chunk or
+        payloads of this group from any node."""

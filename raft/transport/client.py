@@ -20,7 +20,7 @@ import socket
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -50,6 +50,7 @@ from ..messaging.peer_messages import (
 from ..node.node import RaftNode
 from ..payload_refs import Listed
 from ..reporting.observers import UNOBSERVED, Observers
+from .arrivals import Arrivals
 from .codec import (
     FRAME_HEAD_BYTES,
     decode,
@@ -134,6 +135,7 @@ class PeerLink:
         cluster: ClusterId | None = None,
         timeouts: PeerTimeouts | None = None,
         partition: Partition | None = None,
+        arrivals: Arrivals | None = None,
         observers: Observers = UNOBSERVED,
         tls: PeerTls | None = None,
         on_connected: Callable[[], None] = lambda: None,
@@ -143,6 +145,7 @@ class PeerLink:
         self._endpoint = Endpoint(peer, url, tls)
         self._timeouts = timeouts or PeerTimeouts()
         self._partition = partition or Partition(self._timeouts)
+        self._arrivals = arrivals or Arrivals()
         self.url = url
         self._headers = headers
         self._group_ids = group_ids
@@ -369,9 +372,9 @@ class PeerLink:
         body = await self._ask(group, "transfer", encode_transfer(successor), POST_TIMEOUT_S)
         return self._decoded(decode_transfer_reply, body)
 
-    async def inquire(self, group: str, question: bytes) -> bytes:
+    async def inquire(self, group: str, question: bytes, timeout_s: float | None = None) -> bytes:
         """Sends the peer a query from a service, such as the cache. Raises the same errors as `send_chunk`."""
-        return await self._ask(group, "inquiry", question, POST_TIMEOUT_S)
+        return await self._ask(group, "inquiry", question, timeout_s or POST_TIMEOUT_S)
 
     async def _ask(
         self, group: str, operation: str, data: bytes, timeout_s: float, accepts: _HeaderCheck | None = None
@@ -387,7 +390,8 @@ class PeerLink:
         options = {"timeout": self._timeouts.for_request(timeout_s), **self._endpoint.options}
         try:
             async with self._session.post(url, data=data, headers=self._current_headers(), **options) as response:
-                body = await response.read()
+                with self._arrivals.reading(group, response.content) if operation == "payloads" else nullcontext():
+                    body = await response.read()
                 if self._is_of_other_cluster(response.headers):
                     raise ConnectionError(f"{self.peer} belongs to another cluster")
                 if response.status != 200 or not accepts(response.headers):

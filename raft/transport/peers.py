@@ -37,6 +37,7 @@ from ..messaging.queries import BEACONS_SINCE
 from ..node.node import RaftNode
 from ..payload_refs import Listed
 from ..reporting.observers import UNOBSERVED, Observers
+from .arrivals import Arrivals
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
 from .endpoint import Endpoint, PeerTls
@@ -82,6 +83,7 @@ class Peers:
         self.nodes = nodes
         self.timeouts = PeerTimeouts(silence_ms)
         self.partition = Partition(self.timeouts)
+        self.arrivals = Arrivals()
         self.tls = tls
         self.links: dict[NodeId, PeerLink] = {}
         #: Called with each report of a peer (`raft.health`).
@@ -131,6 +133,7 @@ class Peers:
                 is_trusted=self._is_trusted,
                 timeouts=self.timeouts,
                 partition=self.partition,
+                arrivals=self.arrivals,
                 tls=self.tls,
                 on_connected=self._on_connected,
             )
@@ -241,6 +244,7 @@ class HttpTransport:
         self._group = group
         self._links = peers.links
         self.known_by = partial(peers.known_by, group)
+        self.arrived_bytes = partial(peers.arrivals.total_bytes, group)
 
     def send(self, message: PeerMessage | Beacon) -> bool:
         link = self._links.get(message.to)
@@ -261,8 +265,8 @@ class HttpTransport:
     async def start_transfer(self, to: NodeId, successor: NodeId) -> TransferReply:
         return await self._link(to).start_transfer(self._group, successor)
 
-    async def inquire(self, to: NodeId, question: bytes) -> bytes:
-        return await self._link(to).inquire(self._group, question)
+    async def inquire(self, to: NodeId, question: bytes, timeout_s: float | None = None) -> bytes:
+        return await self._link(to).inquire(self._group, question, timeout_s)
 
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         return await self._link(chunk.message.to).send_chunk(self._group, chunk)

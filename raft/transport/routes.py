@@ -158,7 +158,8 @@ class PeerListener:
 
     async def install_snapshot(self, request: web.Request) -> web.Response:
         node, claims = self._accepting_node(request)
-        chunk = await self._read(request, decode_chunk)
+        with self._peers.arrivals.reading(node.group, request.content):
+            chunk = await self._read(request, decode_chunk)
         if chunk.message.sender != request.headers.get(NODE_HEADER):
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
@@ -221,7 +222,8 @@ class PeerListener:
         await opened.prepare(request)
         transport = request.transport
         assert transport is not None, "the handshake has just succeeded"
-        stream = Stream(transport, partial(self._on_message, peer, claims))
+        on_partial = partial(self._peers.arrivals.on_stream, peer)
+        stream = Stream(transport, partial(self._on_message, peer, claims), on_partial=on_partial)
         sends_group_ids = GROUP_IDS_HEADER in request.headers
         address = request.headers.get(ADDRESS_HEADER, "")
         self._peers.stream_opened(peer, claims, address, sends_group_ids=sends_group_ids)

@@ -29,6 +29,7 @@ from struct import Struct
 from mufakat_server.common.net.keepalive import unacknowledged_bytes
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
+from ..messaging.limits import LARGE_BYTES
 from .delay import DelayLine
 
 #: A stream is broken if sent data stays unacknowledged for this long. A longer election timeout replaces this value.
@@ -54,6 +55,7 @@ class Stream(asyncio.Protocol):
         transport: the transport of a WebSocket on which no frame was sent or received yet.
         on_message: called with the opcode (TEXT or BINARY) and payload of each message. Returns False to close.
         on_writable: called when `is_full` becomes False.
+        on_partial: called with the number of new bytes while a large frame is incomplete.
         is_initiator: True for the side that opened the connection. That side also sends the pings.
     """
 
@@ -63,11 +65,13 @@ class Stream(asyncio.Protocol):
         on_message: Callable[[int, bytearray], bool],
         *,
         on_writable: Callable[[], None] = lambda: None,
+        on_partial: Callable[[int], None] = lambda size: None,
         is_initiator: bool = False,
     ) -> None:
         self._transport = transport
         self._on_message = on_message
         self._on_writable = on_writable
+        self._on_partial = on_partial
         self._masked, self._mask = (MASKED, NO_MASK) if is_initiator else (0, b"")
         self._unread = bytearray()
         #: True while the write buffer is above its high-water mark. The caller should stop writing.
@@ -144,6 +148,8 @@ class Stream(asyncio.Protocol):
                 start += 4
             end = start + size
             if len(unread) < end:
+                if len(unread) > LARGE_BYTES:
+                    self._on_partial(len(data))
                 return
             first, message = unread[0], unread[start:end]
             if unread[1] & MASKED and (mask := unread[start - 4 : start]) != NO_MASK:

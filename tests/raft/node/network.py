@@ -109,8 +109,12 @@ class MemoryTransport:
     async def start_transfer(self, to: NodeId, successor: NodeId):
         return self._network.reached(self._node, to).leadership.start_transfer(successor)
 
-    async def inquire(self, to: NodeId, question: bytes) -> bytes:
+    async def inquire(self, to: NodeId, question: bytes, timeout_s: float | None = None) -> bytes:
         return self._network.reached(self._node, to).peers.answer_here(question)
+
+    def arrived_bytes(self, peer: NodeId) -> int:
+        """Returns 0, because each message arrives as a whole."""
+        return 0
 
     def is_connected(self, peer: NodeId) -> bool:
         return peer in self._network.receivers
