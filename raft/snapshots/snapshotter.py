@@ -320,6 +320,11 @@ class Snapshotter:
         return await self._receiving.receive(chunk)
 
     @property
+    def waits_for_disk(self) -> bool:
+        """True if a leader's snapshot is incomplete, and this node's disk is busy or lacks the space for it."""
+        return bool(self._receiving.not_ready_reason and (self._disk.has_tasks or self._receiving.refused_bytes))
+
+    @property
     def not_ready_reason(self) -> str:
         """Describes the progress of receiving or restoring a snapshot. "" if neither is happening."""
         if self.restoring is None:

@@ -232,6 +232,11 @@ class DiskQueue:
             self._settle(future, None, DiskClosed("the disk queue was closed"))
 
     @property
+    def has_tasks(self) -> bool:
+        """True while an operation on snapshots or payloads is unfinished."""
+        return bool(self._futures)
+
+    @property
     def log_bytes(self) -> int:
         return self._storage.log_bytes
 
