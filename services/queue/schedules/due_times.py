@@ -1,16 +1,19 @@
 """Computes when a schedule is due, from a cron expression in a time zone or from a fixed interval.
 
-Expressions behave as in Debian's cron, also for daylight saving time. A local time that the clock skips is due
-right after the change. A local time that occurs twice is due only the first time. Schedules that run hourly or more
-often keep their normal interval through both changes.
+Expressions behave as in Debian's cron, also for daylight saving time. For an expression with a fixed time of day, a
+local time that the clock skips is due right after the change, and a local time that occurs twice is due only the
+first time. If the minute or the hour begins with `*`, the expression is due whenever the clock shows a matching time.
+
+CronSim only finds the matching local times, without a zone. With a zone, it skips runs or never returns if the clock
+changes by half an hour or in the middle of an hour. Every search goes forwards.
 
 All times are Unix time in milliseconds.
 """
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from datetime import timedelta
 from functools import lru_cache
-from itertools import count
 from typing import Protocol
 from zoneinfo import ZoneInfo
 
@@ -23,6 +26,8 @@ from .commands import Schedule
 CRON_MAX = 256
 #: As in cron, there is no field for seconds.
 CRON_FIELDS = 5
+#: The search for a due time ends after this many years. The weekdays of the calendar repeat after 28 or 40 years.
+SEARCHED_YEARS_MAX = 50
 #: Number of cached time zones. Loading a zone takes longer than using it.
 ZONES_KEPT = 256
 #: Number of cached cron expressions, and number of cached due times per expression.
@@ -45,22 +50,20 @@ class DueTimes(Protocol):
     def after(self, time_ms: int) -> int | None:
         """Returns the first due time after `time_ms`, or None if there is none."""
 
-    def back_from(self, time_ms: int) -> Iterator[int]:
-        """Yields the due times up to and including `time_ms`, newest first."""
-
 
 class Cron:
     """The due times of a cron expression. The constructor raises BadCron or BadZone."""
 
     def __init__(self, expression: str, zone: str) -> None:
-        self._expression = expression
         self._zone = _zone(zone)
-        if len(expression.split()) != CRON_FIELDS or len(expression) > CRON_MAX:
+        fields = expression.split()
+        if len(fields) != CRON_FIELDS or len(expression) > CRON_MAX:
             raise BadCron("it needs five fields: minute, hour, day of the month, month, day of the week")
         try:
-            CronSim(expression, moment_of(0, zone))
+            self._matches = CronSim(expression, Moment.min)
         except CronSimError as error:
             raise BadCron(str(error).lower()) from None
+        self._has_fixed_time = not any(field.startswith("*") for field in fields[:2])
         #: Cache: a start time, followed by the consecutive due times after it.
         self._known: list[int] = [0]
 
@@ -68,10 +71,7 @@ class Cron:
         known = self._known
         if known[0] <= time_ms < known[-1]:
             return known[bisect_right(known, time_ms)]
-        found = CronSim(self._expression, self._moment(time_ms))
-        # Skip results up to `time_ms`. When daylight saving time ends, one hour occurs twice, and CronSim may
-        # return a time from its first occurrence.
-        due_ms = next((each for each in map(_ms, found) if each > time_ms), None)
+        due_ms = self._search(time_ms)
         if due_ms is not None:
             self._remember(time_ms, due_ms)
         return due_ms
@@ -87,16 +87,35 @@ class Cron:
         else:
             self._known = [time_ms, due_ms]
 
-    def back_from(self, time_ms: int) -> Iterator[int]:
-        # When daylight saving time ends, the hour from 02:00 may occur twice. A backward search from the second 02:10
-        # would miss the first 02:30, because CronSim compares local times. So start later, by the repeated time.
-        before = self._moment(time_ms + 1_000)
-        again_ms = _ms(before) - _ms(before.replace(fold=0))
-        found = map(_ms, CronSim(self._expression, self._moment(time_ms + 1_000 + again_ms), reverse=True))
-        return (each for each in found if each <= time_ms)
+    def _search(self, time_ms: int) -> int | None:
+        start = Moment.fromtimestamp(time_ms // 1000, self._zone)
+        # If the clock will soon jump back, local times before `start` occur again.
+        repeated = timedelta(milliseconds=_ms(start.replace(fold=1)) - _ms(start))
+        # Move the search instead of creating one, because parsing takes several times longer than searching.
+        self._matches.dt = start.replace(tzinfo=None, fold=0) - repeated
+        found: list[int] = []
+        for local in self._matches:
+            if local.year > start.year + SEARCHED_YEARS_MAX:
+                break
+            due = self._due_times_at(local)
+            found += [each for each in due if each > time_ms]
+            if due and due[0] > time_ms:
+                # No later local time is due before this one's first occurrence.
+                break
+        return min(found, default=None)
 
-    def _moment(self, time_ms: int) -> Moment:
-        return Moment.fromtimestamp(time_ms // 1000, self._zone)
+    def _due_times_at(self, local: Moment) -> tuple[int, ...]:
+        """Returns the due times for a matching local time, oldest first."""
+        # These use the zone's offset before and after a change of the clock. They are equal far from any change.
+        old_ms, new_ms = _ms(local.replace(tzinfo=self._zone)), _ms(local.replace(tzinfo=self._zone, fold=1))
+        if old_ms <= new_ms:
+            return (old_ms,) if self._has_fixed_time else (old_ms, new_ms)
+        if not self._has_fixed_time:
+            return ()
+        # The clock skips this time. It jumps in the first second that shows a later one.
+        seconds = range(new_ms // 1000, old_ms // 1000 + 1)
+        position = bisect_left(seconds, local, key=lambda s: Moment.fromtimestamp(s, self._zone).replace(tzinfo=None))
+        return (seconds[position] * 1000,)
 
 
 class Every:
@@ -108,8 +127,24 @@ class Every:
     def after(self, time_ms: int) -> int | None:
         return time_ms + self._every_ms - (time_ms - self._since_ms) % self._every_ms
 
-    def back_from(self, time_ms: int) -> Iterator[int]:
-        return count(time_ms - (time_ms - self._since_ms) % self._every_ms, -self._every_ms)
+
+def oldest_first(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
+    """Yields the due times after `after_ms` and up to `until_ms`."""
+    due_ms = times.after(after_ms)
+    while due_ms is not None and due_ms <= until_ms:
+        yield due_ms
+        due_ms = times.after(due_ms)
+
+
+def newest_first(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
+    """Yields the same times as `oldest_first`, in reverse. It halves the range, so it needs two searches per result
+    and one per halving, however many older due times there are."""
+    first_ms = times.after(after_ms)
+    if first_ms is not None and first_ms <= until_ms:
+        middle_ms = (first_ms + until_ms) // 2
+        yield from newest_first(times, middle_ms, until_ms)
+        yield from newest_first(times, first_ms, middle_ms)
+        yield first_ms
 
 
 def due_times_of(spec: Schedule) -> DueTimes:

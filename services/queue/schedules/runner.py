@@ -12,7 +12,7 @@ the new time.
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import islice, takewhile
+from itertools import islice
 
 import msgspec
 
@@ -28,7 +28,7 @@ from ..local.sending import shortage
 from ..replica import store_of
 from ..replicated.machine import QueueMachine
 from .commands import Fire, Firing
-from .due_times import BadTimes, DueTimes, SharedTimes, shown_moment
+from .due_times import BadTimes, SharedTimes, newest_first, oldest_first, shown_moment
 from .state import Scheduled
 
 #: A due time that is older than this counts as missed. Elections and most restarts take only seconds.
@@ -176,8 +176,9 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
     # Due times up to `missed_ms` are missed. A busy leader's own delay must not count, so measure their age at the
     # first moment when this leader could have fired: the schedule's `next_ms`, or `since_ms` if that is later.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
-    missed = _missed(schedule, due_times, missed_ms)
-    due = [*islice(_following(due_times, max(schedule.settled_ms, missed_ms), now_ms), most)]
+    missed_max = CATCH_UP_MAX if spec.missed == "all" else 1
+    missed = [*islice(newest_first(due_times, schedule.settled_ms, missed_ms), missed_max)]
+    due = [*islice(oldest_first(due_times, max(schedule.settled_ms, missed_ms), now_ms), most)]
     if missed:
         log.warning("schedule missed its time", schedule=spec.name, due_ms=missed[0], made_up=spec.missed)
         due = {"none": due, "last": due or missed[:1], "all": [*reversed(missed), *due]}[spec.missed]
@@ -186,23 +187,6 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
         settled_ms = due[-1]
     passed_ms = missed[0] if missed and not due else 0
     return Firing(spec.name, schedule.revision, tuple(due), passed_ms, settled_ms, due_times.after(settled_ms) or 0)
-
-
-def _missed(schedule: Scheduled, times: DueTimes, until_ms: int) -> list[int]:
-    """Returns the missed due times up to `until_ms`, newest first. Only the policy "all" gets more than one."""
-    first = times.after(schedule.settled_ms)
-    if first is None or first > until_ms:
-        return []
-    missed = takewhile(schedule.settled_ms.__lt__, times.back_from(until_ms))
-    return [*islice(missed, CATCH_UP_MAX if schedule.said.missed == "all" else 1)]
-
-
-def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
-    """Yields the due times after `after_ms` and up to `until_ms`, oldest first."""
-    due_ms = times.after(after_ms)
-    while due_ms is not None and due_ms <= until_ms:
-        yield due_ms
-        due_ms = times.after(due_ms)
 
 
 async def review_schedules(context: NodeContext, node: Replica[QueueMachine]) -> None:

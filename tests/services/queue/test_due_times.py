@@ -1,24 +1,28 @@
 """Tests the due times of cron expressions and intervals, including daylight saving time changes."""
 
 from datetime import datetime, timedelta
-from itertools import takewhile
+from itertools import islice
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mufakat_server.services.queue.schedules.due_times import BadCron, BadZone, Cron, DueTimes, Every, moment_of
+from mufakat_server.services.queue.schedules.due_times import (
+    BadCron,
+    BadZone,
+    Cron,
+    Every,
+    moment_of,
+    newest_first,
+    oldest_first,
+)
 
 BERLIN = "Europe/Berlin"
 
 
 def ms(text: str) -> int:
     return round(datetime.fromisoformat(text).timestamp()) * 1000
-
-
-def between(times: DueTimes, after_ms: int, until_ms: int) -> list[int]:
-    """Returns the due times after `after_ms` up to `until_ms` in ascending order, using the backward search."""
-    return [*takewhile(after_ms.__lt__, times.back_from(until_ms))][::-1]
 
 
 @pytest.mark.parametrize(
@@ -52,11 +56,28 @@ def test_cron_follows_the_local_time_across_clock_changes(cron, start, following
         ("Antarctica/Troll", "2026-10-25T01:59:00+02:00", "2026-10-25T01:00:05+00:00"),
     ],
 )
-def test_backward_search_from_the_repeated_hour_finds_the_first_occurrence(zone, due, now):
+def test_newest_due_time_in_the_repeated_hour_is_the_first_occurrence(zone, due, now):
     """A leader that is elected in the repeated hour must not miss a due time."""
     minute, hour = int(due[14:16]), int(due[11:13])
 
-    assert next(Cron(f"{minute} {hour} * * *", zone).back_from(ms(now))) == ms(due)
+    assert next(newest_first(Cron(f"{minute} {hour} * * *", zone), 0, ms(now))) == ms(due)
+
+
+@pytest.mark.parametrize("days", [60, 20_000])
+@pytest.mark.parametrize("cron", ["* * * * *", "* * * 1 *"])
+@pytest.mark.parametrize("count", [1, 100])
+def test_searches_for_the_newest_due_times_hardly_depend_on_the_length_of_the_outage(cron, days, count):
+    times, now_ms = Mock(wraps=Cron(cron, BERLIN)), ms("2026-03-01T00:00Z")
+    outage_ms = days * 86_400_000
+
+    found = [*islice(newest_first(times, now_ms - outage_ms, now_ms), count)]
+
+    assert len(found) == count
+    assert times.after.call_count <= 2 * count + outage_ms.bit_length()
+
+
+def test_expression_that_matches_only_skipped_times_is_never_due():
+    assert Cron("*/30 2 * 3 0L", BERLIN).after(ms("2026-01-01T00:00Z")) is None
 
 
 @pytest.mark.parametrize(
@@ -80,9 +101,8 @@ def test_arbitrary_text_parses_or_raises_bad_cron(cron, zone):
         times = Cron(cron, zone)
     except BadCron:
         return
-    first, last = times.after(0), next(iter(times.back_from(0)), None)
+    first = times.after(0)
     assert first is None or first > 0
-    assert last is None or last <= 0
 
 
 FIELDS = st.tuples(
@@ -98,17 +118,13 @@ BEGINS = st.datetimes(datetime(2026, 1, 1), datetime(2027, 1, 1))
 
 @pytest.mark.long
 @given(FIELDS, ZONES, BEGINS)
-def test_backward_and_forward_search_find_the_same_times(fields, zone, begin):
+def test_both_orders_have_the_same_times(fields, zone, begin):
     """Catching up after an outage must use the times that would have fired without the outage."""
     times = Cron(" ".join(fields), zone)
     begin_ms = ms(begin.isoformat() + "+00:00")
     end_ms = begin_ms + round(timedelta(days=2).total_seconds()) * 1000
-    forward, time_ms = [], times.after(begin_ms)
-    while time_ms is not None and time_ms <= end_ms:
-        forward.append(time_ms)
-        time_ms = times.after(time_ms)
 
-    assert between(times, begin_ms, end_ms) == forward
+    assert [*newest_first(times, begin_ms, end_ms)] == [*oldest_first(times, begin_ms, end_ms)][::-1]
 
 
 @pytest.mark.long
@@ -129,6 +145,6 @@ def test_interval_counts_from_its_start_in_both_directions():
     times = Every(1_000, 500)
 
     assert [times.after(each) for each in (0, 500, 1_499, 1_500, 9_000)] == [500, 1_500, 1_500, 2_500, 9_500]
-    assert between(times, 1_500, 4_500) == [2_500, 3_500, 4_500]
-    assert between(times, 0, 2_499) == [500, 1_500]
-    assert between(times, 500, 1_499) == []
+    assert [*newest_first(times, 1_500, 4_500)] == [4_500, 3_500, 2_500]
+    assert [*newest_first(times, 0, 2_499)] == [1_500, 500]
+    assert [*newest_first(times, 500, 1_499)] == []

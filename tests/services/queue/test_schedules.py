@@ -168,6 +168,14 @@ async def test_due_times_fire_when_late_and_up_to_a_limit_when_missed(served, sc
     assert passed(served, outage_ms) == count
 
 
+@pytest.mark.parametrize(("missed", "count"), [("none", 0), ("last", 1), ("all", CATCH_UP_MAX)])
+async def test_runs_are_made_up_across_a_change_of_the_clock_in_the_middle_of_an_hour(served, missed, count):
+    """On 2027-04-03 at 14:00 UTC, the clock jumps back from 03:45 to 02:45."""
+    await served.ok("schedule", {**HOURLY, "cron": "0 */2 * * *", "zone": "Pacific/Chatham", "missed": missed})
+
+    assert passed(served, 103 * DAY + 8 * HOUR + 10 * MINUTE) == count
+
+
 async def test_due_time_stays_pending_while_the_queue_is_full(served):
     """The first of two due times fits. The rejection of the second is counted once, however often it is retried."""
     served.node.log.apply(Configure("jobs", max_messages=1))
