@@ -20,7 +20,7 @@ from ..runtime.pulse import Pulse
 from ..storage import DiskFull
 from ..storage.disk_queue import DiskQueue
 from ..storage.payloads import Payloads
-from .reading import PayloadReader
+from .reading import PayloadReader, Sources
 
 
 class Lacking(NamedTuple):
@@ -77,6 +77,15 @@ class PayloadCopy:
         self.damaged = self.unavailable = 0
         #: True if space ran out in the last attempt.
         self.is_disk_full = False
+        #: The sources of the last attempt, and `left_bytes` at its start.
+        self._sources: Sources | None = None
+        self._attempted_bytes = self.size
+
+    @property
+    def unfetched_bytes(self) -> int:
+        """The progress for the leader, at least 1. `left_bytes` falls only with each file, which can take minutes."""
+        fetched_bytes = 0 if self._sources is None else self._sources.fetched_bytes
+        return max(1, min(self.left_bytes, self._attempted_bytes - fetched_bytes))
 
     async def advance(self, message: InstallSnapshot, seconds: float) -> bool:
         """Handles a poll of a leader. Starts an attempt unless one is running, and waits for it up to `seconds`.
@@ -115,7 +124,8 @@ class PayloadCopy:
 
     async def _attempt(self, leader: NodeId) -> None:
         """Copies the payloads that earlier attempts have not copied."""
-        sources = self._reader.sources(self.meta, leader)
+        sources = self._sources = self._reader.sources(self.meta, leader)
+        self._attempted_bytes = self.left_bytes
         damaged: list[Listed] = []
         done = missing = 0
         try:

@@ -58,6 +58,8 @@ class Sources:
         self.snapshot = snapshot
         self._peers = list(peers)
         self._timeout_s = timeout_s
+        #: The length of all payloads that the peers have supplied.
+        self.fetched_bytes = 0
 
     async def fetch(self, listed: Iterable[Listed]) -> Fetched:
         fetched, wanted = Fetched({}, set()), list(listed)
@@ -78,6 +80,7 @@ class Sources:
                 fetched.unreadable.add((peer, key))
             elif ref_of(data) == ref:
                 fetched.found[key] = data
+                self.fetched_bytes += len(data)
 
 
 class PayloadReader:

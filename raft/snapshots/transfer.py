@@ -13,10 +13,14 @@ Every transfer terminates. The follower replies to each chunk with the next offs
 The leader stops after a rejection, a broken connection or too many replies without progress, or when its core no
 longer needs the transfer. The core would retry a failed transfer immediately. So this module waits, with exponential
 backoff, before it reports a failure to the core.
+
+A transfer that has ended takes no space. The leader releases its payloads, and the follower deletes each received
+snapshot that its core has not installed.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from functools import partial
 from zlib import crc32
 
@@ -46,6 +50,9 @@ PAUSE_SECONDS_MIN = 0.05
 PAUSE_SECONDS_MAX = 5.0
 #: A follower that is fetching payloads reports its progress at this interval.
 POLL_SECONDS = 0.5
+#: A transfer fails if the follower fetches no payload for this long, because the leader keeps all of them meanwhile.
+#: It exceeds the timeout of one fetch, after which the follower asks another node.
+STALL_MS = 45_000
 
 _OF_ANOTHER_GROUP = SnapshotChunkReply(0, refusal="the follower has joined another group")
 
@@ -121,6 +128,7 @@ class SnapshotSending:
         offset, data, setbacks = 0, b"", 0
         #: The most and the latest bytes of payloads that the follower had left to fetch.
         most_bytes = left_bytes = 0
+        advanced_ms = core.now_ms
         try:
             hold.manifest = await disk.run_aside(reader.manifest)
             while self._is_wanted(message):
@@ -136,7 +144,10 @@ class SnapshotSending:
                         core.snapshot_takes_long(message.to)
                     elif answer.left_bytes != left_bytes:
                         core.snapshot_advanced(message.to, 1.0)
-                    left_bytes = answer.left_bytes
+                    if answer.left_bytes != left_bytes:
+                        left_bytes, advanced_ms = answer.left_bytes, core.now_ms
+                    elif core.now_ms - advanced_ms > STALL_MS:
+                        raise TransferFailed("the follower's copy of the payloads makes no progress")
                 elif answer.next_offset > offset:
                     core.snapshot_advanced(message.to, answer.next_offset / reader.size)
                 else:
@@ -196,6 +207,9 @@ class SnapshotReceiving:
         self._new_copy = new_copy
         #: The payloads of the last received snapshot file, if any were missing.
         self._copy: PayloadCopy | None = None
+        #: Number of requests that are completing a snapshot file, or waiting for the core's decision about it.
+        self._completing = 0
+        self._discarding: asyncio.Future[None] | None = None
         #: The InstallSnapshot message in the most recently received chunk.
         self._message: InstallSnapshot | None = None
         #: The part of that snapshot that is on disk.
@@ -257,7 +271,7 @@ class SnapshotReceiving:
             if snapshotting.is_foreign(self._core, chunk.message.snapshot):
                 return _OF_ANOTHER_GROUP
             # The payloads that `_finish` finds on disk must stay there until `expect` protects them.
-            with self._keeper.hold():
+            with self._keeper.hold(), self._keeping_files():
                 meta, manifest, lacking = await run_aside(partial(self._finish, chunk.snapshot_id))
         except RejectedChunk as rejected:
             return SnapshotChunkReply(rejected.expected_offset)
@@ -320,7 +334,7 @@ class SnapshotReceiving:
             return SnapshotChunkReply(0, refusal=f"no node has supplied {copy.unavailable} payloads of the snapshot")
         self._on_space_available()
         if copy.left_bytes:
-            return SnapshotChunkReply(chunk.size, left_bytes=copy.left_bytes)
+            return SnapshotChunkReply(chunk.size, left_bytes=copy.unfetched_bytes)
         return await self._install(copy, chunk)
 
     async def _install(self, copy: PayloadCopy, chunk: SnapshotChunk) -> SnapshotChunkReply:
@@ -328,22 +342,37 @@ class SnapshotReceiving:
         if copy.damaged:
             logger.warning("the leader's snapshot has damaged payloads", group=self._config.group, count=copy.damaged)
         # Another snapshot may arrive before the core has handled this one.
-        with self._keeper.hold(copy.manifest):
+        with self._keeper.hold(copy.manifest), self._keeping_files():
             return await self._pass_to_core(replace(chunk.message, snapshot=copy.meta), chunk.size)
+
+    @contextmanager
+    def _keeping_files(self) -> Iterator[None]:
+        self._completing += 1
+        try:
+            yield
+        finally:
+            self._completing -= 1
 
     def _abandon_copy(self) -> None:
         """Stops fetching payloads. Those that have arrived stay if the next snapshot lists them."""
         copy, self._copy = self._copy, None
         if copy is not None:
             copy.cancel()
-            # If the node has caught up in another way, its own snapshot may have the same name.
-            if copy.meta.index > self._core.log.commit_index:
-                discarded = self._disk.run_aside(partial(self._storage.discard_snapshot, copy.meta))
-                discarded.add_done_callback(asyncio.Future.exception)
+        self._maybe_discard()
+
+    def _maybe_discard(self) -> None:
+        """Deletes the received snapshots that the core has not installed. The next one may need their space."""
+        # A snapshot that this node is taking is not in the log yet either.
+        if self._completing or self._is_busy() or (self._discarding is not None and not self._discarding.done()):
+            return
+        index = self._core.log.snapshot.index
+        if self._storage.snapshots_after(index):
+            self._discarding = self._disk.run_aside(partial(self._storage.discard_snapshots_after, index))
+            self._discarding.add_done_callback(asyncio.Future.exception)
 
     def maybe_end_copy(self) -> None:
-        """Stops fetching payloads if the node has caught up without the snapshot."""
-        if self._copy is not None and self._copy.meta.index <= self._core.log.commit_index:
+        """Frees what is left of a transfer, unless the node still needs the payloads that it is fetching."""
+        if self._copy is None or self._copy.meta.index <= self._core.log.commit_index:
             self._abandon_copy()
 
     def _reject_for_space(self, size: int) -> SnapshotChunkReply:

@@ -11,7 +11,7 @@ from random import Random
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
 from ..core.ready import Persist
-from ..core.types import SnapshotMeta
+from ..core.types import Index, SnapshotMeta
 from ..payload_refs import Manifest
 from .errors import DiskFull
 from .files import REAL_FILES, Files, Lock
@@ -89,7 +89,6 @@ class Storage:
         # For the snapshot thread.
         self.received_bytes = snapshots.received_bytes
         self.finish_snapshot = snapshots.finish
-        self.discard_snapshot = snapshots.discard
         self.manifest_of = snapshots.manifest
         #: The payloads that a snapshot lists must be added here before its marker is written.
         self.payloads = payloads
@@ -162,7 +161,17 @@ class Storage:
         """Returns the space that the first chunk of a leader's snapshot frees."""
         return self._snapshots.reusable_bytes(self._wal.snapshot)
 
+    def discard_snapshots_after(self, index: Index) -> None:
+        for meta in self.snapshots_after(index):
+            self._snapshots.discard(meta)
+
     # Methods for any thread
+
+    def snapshots_after(self, index: Index) -> list[SnapshotMeta]:
+        """Returns the snapshots that are newer than `index`, and than the last marker. It does no I/O."""
+        marked = self._wal.snapshot
+        last = index if marked is None else max(index, marked.index)
+        return [SnapshotMeta(*position) for position in self._snapshots.sizes.copy() if position[0] > last]
 
     def load_snapshot(self) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
         """Returns the metadata and the chunks of the latest snapshot, or None if there is no snapshot. The iterator

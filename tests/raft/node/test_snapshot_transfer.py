@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 from zlib import crc32
 
 import pytest
@@ -153,3 +153,22 @@ async def test_snapshot_of_another_group_changes_neither_the_term_nor_the_snapsh
     assert "the follower has joined another group" == reply.refusal
     assert follower.core.state.term < meta.term
     assert not [name for name in group.files[follower.id].contents if name.suffix == ".snapshot"]
+
+
+@pytest.mark.parametrize("cause", ["the term has ended", "the log has the entry"])
+async def test_follower_deletes_a_received_snapshot_that_it_does_not_install(group, leader, follower, cause):
+    await leader.propose(b"first")
+    await eventually(lambda: follower.machine.commands)
+    term, log = follower.core.state.term, follower.core.log
+    meta = SnapshotMeta(1_000 if cause == "the term has ended" else log.last_index, term, 0, follower.configuration)
+    data, snapshot_id = snapshot_file(meta)
+    message = InstallSnapshot(leader.id, follower.id, term - (cause == "the term has ended"), 1, meta)
+
+    # The cause arises while the follower syncs the file, so the check before that passes.
+    with patch.object(transfer.snapshotting, "would_install", return_value=True):
+        chunk = SnapshotChunk(message, snapshot_id, len(data), 0, data, crc32(data))
+        reply = await follower.snapshotter.receive(chunk)
+
+    assert (len(data), 0) == (reply.next_offset, log.snapshot.index)
+    await eventually(lambda: not [name for name in group.files[follower.id].contents if name.suffix == ".snapshot"])
+    assert not group.fatal

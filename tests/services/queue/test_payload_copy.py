@@ -10,6 +10,7 @@ import pytest
 
 from mufakat_server.raft.payload_refs import listed_in_all
 from mufakat_server.raft.payloads.reading import PayloadReader
+from mufakat_server.raft.snapshots import transfer
 from mufakat_server.raft.storage.backup import backup_payloads
 from mufakat_server.raft.transport.client import CHUNK_TIMEOUT_S
 from tests.services.queue.backlog import FILE_BYTES, backlog_of, text
@@ -88,6 +89,33 @@ def test_a_leader_whose_reads_hang_costs_one_timeout(group):
         group.wait_installed(seconds=CHUNK_TIMEOUT_S + 15)
 
     assert not group.follower.payloads.files.damaged
+
+
+def test_a_follower_whose_disk_hangs_during_a_copy_does_not_keep_the_backlog_at_the_leader(group, monkeypatch):
+    monkeypatch.setattr(transfer, "STALL_MS", 3_000)
+    backlog, disk = group.backlog, group.world.nodes[group.lagging].disk
+    with delayed("obtain", 0.3):
+        group.begin_copy()
+        disk.hang()
+
+    assert backlog.ask("/queue/purge", {"queue": "q"}, at=group.leader)["code"] == 200
+
+    group.world.until(lambda: not backlog.files(group.leader)[1], 10, "the leader has freed the payloads")
+    disk.resume()
+    group.wait_installed()
+
+
+def test_a_slow_copy_needs_one_transfer_although_each_file_takes_longer_than_a_stall(group, monkeypatch):
+    monkeypatch.setattr(transfer, "STALL_MS", 1_000)
+    monkeypatch.setattr("mufakat_server.raft.payloads.reading.FETCH_BYTES_MAX", FILE_BYTES // 4)
+    snapshotter = group.backlog.replica(group.leader).snapshotter
+
+    with delayed("serve", 0.6):
+        group.begin_copy()
+        with patch.object(snapshotter, "send", wraps=snapshotter.send) as send:
+            group.wait_installed(seconds=60)
+
+    assert not send.called
 
 
 def test_a_copy_resumes_after_a_power_loss(group):
