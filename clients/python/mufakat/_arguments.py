@@ -6,12 +6,14 @@ Each error names the argument and explains how to correct it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 from math import inf, isfinite
 from numbers import Real
 from typing import TypeVar
 from urllib.parse import urlsplit
+
+from ._encoding import is_model
 
 #: Maximum length of an idempotency key, in characters.
 KEY_MAX = 128
@@ -29,10 +31,22 @@ def text(value: object, name: str) -> str:
 
 
 def several(values: Iterable[Each], name: str) -> Iterable[Each]:
-    """Raises `TypeError` for a single string, because iterating over it would yield its characters."""
+    """Raises `TypeError` for a single string or bytes, because iterating would yield the characters or numbers."""
     if isinstance(values, str):
         raise TypeError(f'`{name}` is a single string, but must be a list: {name}=["{values:.40}"].')
+    if isinstance(values, bytes | bytearray | memoryview):
+        raise TypeError(f"`{name}` is a single value of bytes, but must be a list.")
     return values
+
+
+def several_payloads(payloads: Iterable[Each]) -> Iterable[Each]:
+    """Like `several`, but also refuses a record, because iterating would yield its keys or fields."""
+    is_named_tuple = isinstance(payloads, tuple) and hasattr(payloads, "_fields")
+    if isinstance(payloads, Mapping) or is_named_tuple or is_model(type(payloads)):
+        raise TypeError(
+            f"`payloads` is a single {type(payloads).__name__}, but must be a list. Use `send` for one message."
+        )
+    return several(payloads, "payloads")
 
 
 def seconds(value: object, name: str, *, above: bool = False, most: float = inf) -> float:

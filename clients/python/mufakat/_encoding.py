@@ -1,7 +1,8 @@
 """Encodes values as JSON, and rejects NaN and infinity.
 
 msgspec writes these numbers as `null`, which silently changes the value. All requests are therefore encoded here.
-A pydantic model is encoded as its fields. pydantic is not imported, because it is not a required dependency.
+A subclass of `str`, `int` or `float` is encoded as its base class, as in `json.dumps`. A pydantic model is encoded as
+its fields. pydantic is not imported, because it is not a required dependency.
 """
 
 from __future__ import annotations
@@ -34,11 +35,28 @@ def is_model(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
-def _fields_of(model: Any, *, exclude_unset: bool = False) -> Any:
+def _as_base_class(value: Any) -> str | int | float | None:
+    """Converts an instance of a subclass, without calling a method that it may override. Returns None for others."""
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, float):
+        return float.__float__(value)
+    # msgspec asks for a `bool` only if it is a key, which must not become "1".
+    return int.__int__(value) if isinstance(value, int) and not isinstance(value, bool) else None
+
+
+def _json_form(value: Any, *, exclude_unset: bool = False) -> Any:
+    """Converts a value whose class msgspec does not know."""
+    if (plain := _as_base_class(value)) is not None:
+        return plain
+    if not is_model(type(value)):
+        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+    return _fields_of(value, exclude_unset)
+
+
+def _fields_of(model: Any, exclude_unset: bool) -> Any:
     """Returns the JSON form of a model. Raises `ValueError` if the model's class would not restore it."""
     kind: Any = type(model)
-    if not is_model(kind):
-        raise TypeError(f"Encoding objects of type {kind.__name__} is unsupported")
     if _has_iterator(kind):
         raise ValueError(f"{kind.__name__} has an `Iterable` field, which encoding would use up. Use a list.")
     # In JSON mode, pydantic would replace NaN with null.
@@ -61,8 +79,8 @@ def _has_iterator(kind: Any) -> bool:
     return "'type': 'generator'" in repr(kind.__pydantic_core_schema__)
 
 
-_as_json_with_models = msgspec.json.Encoder(enc_hook=_fields_of).encode
-_as_json_with_set_fields = msgspec.json.Encoder(enc_hook=partial(_fields_of, exclude_unset=True)).encode
+_as_json_with_models = msgspec.json.Encoder(enc_hook=_json_form).encode
+_as_json_with_set_fields = msgspec.json.Encoder(enc_hook=partial(_json_form, exclude_unset=True)).encode
 
 
 def encode(value: Any, as_json: Callable[[Any], bytes] = _as_json_with_models) -> bytes:
@@ -96,7 +114,7 @@ def check_finite(value: Any) -> None:
     with suppress(OverflowError, TypeError):
         if not _find_non_finite(_as_msgpack(value)):
             return
-    pending = [msgspec.to_builtins(value, enc_hook=lambda _: None)]
+    pending = [msgspec.to_builtins(value, enc_hook=_as_base_class)]
     while pending:
         item = pending.pop()
         if isinstance(item, dict):

@@ -8,12 +8,17 @@ from collections.abc import Callable
 from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
-from inspect import isawaitable, iscoroutinefunction
+from inspect import isawaitable, iscoroutine, iscoroutinefunction
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Protocol
 
+import msgspec
+
+from ._annotations import NOT_RUN
 from ._connection.calls import Calls
 from ._source import Source
 from ._threads import Threads
+from ._values import as_type
 from .backoff import Backoff
 
 #: A stopping worker logs that it waits for a thread after this time.
@@ -38,21 +43,50 @@ class Handler:
     source: Source
     visibility: float | None
     type: Any
+    #: True if `type` is the function's annotation. A payload that does not match it then only fails an attempt.
+    is_inferred: bool
     retry: Backoff | None
     concurrency: int
 
-    async def call(self, message: Delivered, threads: Threads, calls: Calls) -> None:
-        if iscoroutinefunction(self.function):
-            await self.function(message.payload)
+    def check_beside(self, other: Handler) -> None:
+        """Raises `TypeError` if the two workers would get the same messages, but expect different types."""
+        if self.type == other.type or not self.source.overlaps(other.source):
             return
-        result = await self._call_in_thread(message, threads, calls)
-        if isawaitable(result):
+        # A prefix skips dead-letter queues, whose workers need no type because any payload may arrive there.
+        for named, by_prefix in ((self, other), (other, self)):
+            if named.type is Any and named.source.names and by_prefix.source.prefix:
+                return
+        raise TypeError(
+            f"The worker {self.name} takes {self.type!r} from {self.source}, and the worker {other.name} takes "
+            f"{other.type!r} from {other.source}. Either worker can get any message of a queue that they share. "
+            "Use a queue for each type, or one worker for all types."
+        )
+
+    async def call(self, message: Delivered, threads: Threads, calls: Calls) -> None:
+        if self.is_inferred:
+            message.payload = self._converted(message.payload)
+        if iscoroutinefunction(self.function):
+            result = await self.function(message.payload)
+        elif isawaitable(result := await self._call_in_thread(message, threads, calls)):
             # The function is async but has a synchronous decorator, so its coroutine must still be awaited.
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 # `_call_in_thread` ignored a cancellation. Repeat it, so that it stops the coroutine.
                 task.cancel()
-            await result
+            result = await result
+        # An async decorator may have returned the coroutine of its function, which has not run yet.
+        while iscoroutine(result):
+            result = await result
+        _check_has_run(result)
+
+    def _converted(self, payload: Any) -> Any:
+        try:
+            return as_type(payload, self.type)
+        except msgspec.ValidationError as error:
+            raise TypeError(
+                f"The payload does not match the annotation {self.type!r}: {error}. Correct the annotation or the "
+                "sender, or pass `type=Any` for plain JSON."
+            ) from None
 
     async def _call_in_thread(self, message: Delivered, threads: Threads, calls: Calls) -> Any:
         """Runs the function in a thread and returns its result.
@@ -79,12 +113,19 @@ class Handler:
         return ending.result()
 
 
+def _check_has_run(result: Any) -> None:
+    """Fails the attempt of a generator function that a decorator or a lambda has hidden from the registration."""
+    if isinstance(result, (GeneratorType, AsyncGeneratorType)) and not isawaitable(result):
+        raise TypeError(f"The worker has returned a generator. {NOT_RUN}")
+
+
 def _call(function: Callable[..., Any], message: Delivered) -> Any:
     """Calls the function, and converts `StopIteration` to `RuntimeError` because a future cannot carry it."""
     try:
         result = function(message.payload)
     except StopIteration as error:
         raise RuntimeError("The function raised StopIteration.") from error
+    _check_has_run(result)
     # Record the success here, because a blocked event loop may not see it before the process ends.
     message.has_succeeded = not isawaitable(result)
     return result

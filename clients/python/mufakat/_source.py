@@ -25,6 +25,14 @@ class Source:
         others = len(self.names) - SHOWN_NAMES_MAX
         return f"{shown} and {others:,} more" if others > 0 else shown
 
+    def overlaps(self, other: Source) -> bool:
+        """Returns True if a queue can belong to both sources."""
+        if self.prefix and other.prefix:
+            return self.prefix.startswith(other.prefix) or other.prefix.startswith(self.prefix)
+        if prefix := self.prefix or other.prefix:
+            return any(name.startswith(prefix) for name in self.names or other.names)
+        return not set(self.names).isdisjoint(other.names)
+
     @property
     def is_single(self) -> bool:
         """True if the requests name one queue, which nodes of every release understand."""

@@ -12,6 +12,7 @@ from ._arguments import check_limit, group_of, several
 from ._client_base import ClientBase
 from ._connection.unsupported import ask_if_supported, unsupported
 from ._sweeps import Progress, sweep
+from ._values import from_stored
 from .errors import Refused
 
 #: Maximum page size of `queue.peek`.
@@ -74,7 +75,7 @@ def _dead_letter(fields: Mapping[str, Any]) -> DeadLetter:
     failed = fields.get("failed", {})
     return DeadLetter(
         str(fields["msg_id"]),
-        fields["payload"],
+        from_stored(fields["payload"]),
         int(fields["deliveries"]),
         float(fields["age_s"]),
         failed.get("reason"),

@@ -7,14 +7,15 @@ time. `_working` runs the workers.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Generic, Literal, ParamSpec, overload
 
-from ._arguments import concurrency_of, key_of, seconds, several, text
+from ._annotations import ANNOTATION, check_runs, payload_type
+from ._arguments import concurrency_of, key_of, seconds, several_payloads, text
 from ._client_base import ClientBase
 from ._handler import Handler
-from ._values import BATCH_MAX, batches
+from ._values import BATCH_MAX, as_stored, batches, check_parts, check_type, checked_batches
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .messages import RETRY, Consumer, Draft, Message, Payload, Source
@@ -61,6 +62,7 @@ class Receiving:
                 process them concurrently, start a task for each message or use `worker`. Otherwise they wait in
                 this client, and can start faster than the queue's `per_second`.
         """
+        check_type(type)
         return self._consume(type, concurrency_of(concurrency))
 
     async def _consume(self, type: Any, concurrency: int) -> AsyncGenerator[Message[Any], None]:
@@ -102,6 +104,7 @@ class Receiving:
     async def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
         """Like `take`, but returns up to `count` messages as soon as at least one is available."""
         wait = seconds(wait, "wait")
+        check_type(type)
         if self._taking is None or self._taking.calls is not self.client.calls:
             self._taking = Consumer(self.client, self._source, self._visibility, 0, self._retry)
         return await self._taking.take(type, count, wait)
@@ -111,15 +114,15 @@ class Receiving:
 
     @overload
     def worker(
-        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+        self, function: None = None, /, *, type: Any = ANNOTATION, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
 
     def worker(
-        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+        self, function: Any = None, /, *, type: Any = ANNOTATION, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Any:
         """Registers a function as a worker::
 
-            @queue.worker(type=Mail, retry=Backoff(max_attempts=5))
+            @queue.worker(retry=Backoff(max_attempts=5))
             async def send(mail: Mail) -> None: ...
 
             await client.run()
@@ -127,10 +130,16 @@ class Receiving:
         The decorator also works without parentheses.
 
         Args:
-            type: the type to convert each payload to.
+            type: the type to convert each payload to, or `Any` for plain JSON. A message that does not match it
+                becomes a dead letter. The default is the annotation of the function's first parameter. A message
+                that does not match the annotation fails its attempt, and is retried.
             retry: the redelivery delays and the maximum number of attempts. With None, the queue's settings apply.
                 The default is the `retry` of `Client.queue` or `Client.queues`.
             concurrency: the maximum number of concurrent calls.
+
+        Raises:
+            TypeError: the function is a generator function, no payload can have its type, or another worker of this
+                client takes a different type from the same queue.
         """
         concurrency_of(concurrency)
         retry = self._retry if retry is RETRY else _retry_of(retry)
@@ -138,6 +147,8 @@ class Receiving:
         def make(function: Callable[Arguments, Any]) -> Worker[Arguments]:
             assert isinstance(self, Queue | Queues), "`Receiving` has no other subclass"
             worker = Worker(self, function, type, retry, concurrency)
+            for other in self.client.workers:
+                worker._handler.check_beside(other)
             self.client.workers.append(worker._handler)
             return worker
 
@@ -185,7 +196,7 @@ class Queue(Receiving, Administering, Scheduling, Moving):
         """Enqueues a message. The message is stored when this call returns.
 
         Args:
-            payload: any JSON-serializable value, including dataclasses, dates and `msgspec.Struct`.
+            payload: bytes, or a value with a JSON form, including dataclasses, dates and pydantic models.
             key: an idempotency key of 1 to 128 printable ASCII characters. Calls with the same key within ten
                 minutes enqueue only one message, even from different processes.
             delay: seconds until the message is delivered.
@@ -232,11 +243,16 @@ class Queue(Receiving, Administering, Scheduling, Moving):
     ) -> list[str]:
         """Enqueues several messages in order and returns their ids.
 
-        Each batch of up to 1,000 messages or 512 KiB is enqueued atomically.
+        Each batch of up to 1,000 messages or 512 KiB is enqueued atomically. The values of a list are all checked
+        before the first is sent, but an iterator is read batch by batch.
+
+        Raises:
+            TypeError: `payloads` is one value, such as a string, a dict or a model.
         """
         ids: list[str] = []
         common = _option_fields(delay, at, priority, ttl, group, headers)
-        for batch in batches(several(payloads, "payloads")):
+        stored = map(as_stored, several_payloads(payloads))
+        for batch in await checked_batches(stored) if isinstance(payloads, Collection) else batches(stored):
             body = {"queue": self.name, "messages": [{"payload": each, **common} for each in batch]}
             answer = await self.client.calls.ask("queue.enq_batch", body)
             if "warning" in answer and not ids:
@@ -259,7 +275,7 @@ class Queue(Receiving, Administering, Scheduling, Moving):
     ) -> Draft:
         """Prepares a message that `Message.ack(then=...)` enqueues atomically with the ack; see `send`."""
         common = _option_fields(delay, at, priority, ttl, group, headers, dedup_id, dedup)
-        return Draft({"queue": self.name, "payload": payload, **common})
+        return Draft({"queue": self.name, "payload": as_stored(payload), **common})
 
     async def cancel(self, *ids: str) -> dict[str, str]:
         """Cancels the messages with these ids, so that they are no longer delivered.
@@ -310,6 +326,7 @@ def _option_fields(
         if not isinstance(headers, Mapping):
             raise TypeError(f'`headers` is {headers!r}, but must be a mapping such as {{"trace": "4bf9"}}.')
         body["headers"] = {text(name, "headers"): value for name, value in headers.items()}
+        check_parts(body["headers"])
     if dedup_id is None and dedup != "until_done":
         raise ValueError("`dedup` requires a `dedup_id`.")
     if dedup_id is not None:
@@ -349,7 +366,18 @@ class Worker(Generic[Arguments]):
         self.queue: Queue | Queues = queue
         self.__name__: str = getattr(function, "__name__", "worker")
         self.__doc__ = function.__doc__
-        self._handler = Handler(self.__name__, function, queue._source, queue._visibility, type, retry, concurrency)
+        if isinstance(function, Worker):
+            # The function has one decorator for each of several queues.
+            function = function._handler.function
+        check_runs(function, self.__name__)
+        if is_annotated := type is ANNOTATION:
+            type = payload_type(function, self.__name__)
+        else:
+            check_type(type)
+        is_inferred = is_annotated and type is not Any
+        self._handler: Handler = Handler(
+            self.__name__, function, queue._source, queue._visibility, type, is_inferred, retry, concurrency
+        )
 
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any:
         return self._handler.function(*args, **options)

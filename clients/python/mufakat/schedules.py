@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 from ._arguments import seconds, text
 from ._client_base import ClientBase
+from ._values import as_stored, from_stored
 
 #: Selects which messages are sent late if they became due while the cluster was down.
 Missed = Literal["none", "last", "all"]
@@ -86,7 +87,8 @@ class Scheduling:
         """
         if (cron is None) == (every is None):
             raise ValueError("Pass exactly one of `cron` and `every`.")
-        body: dict[str, Any] = {"name": text(name, "name"), "queue": self.name, "payload": payload, "missed": missed}
+        body: dict[str, Any] = {"name": text(name, "name"), "queue": self.name, "missed": missed}
+        body["payload"] = as_stored(payload)
         if cron is not None:
             body |= {"cron": text(cron, "cron"), "zone": text(zone, "zone")}
         if every is not None:
@@ -120,7 +122,7 @@ def _schedule(fields: dict[str, Any]) -> Schedule:
     return Schedule(
         fields["name"],
         fields["queue"],
-        fields["payload"],
+        from_stored(fields["payload"]),
         fields["cron"],
         fields["zone"],
         fields["every"],

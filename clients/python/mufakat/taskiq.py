@@ -25,6 +25,7 @@ from contextvars import ContextVar
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar
 
+from pydantic import BaseModel
 from taskiq import (
     AckableMessage,
     AsyncBroker,
@@ -41,11 +42,12 @@ from taskiq.depends.progress_tracker import TaskProgress
 from taskiq.labels import LabelType
 
 from ._adapters import GROUP_LABEL, as_bytes, as_value, decoded, group_in, not_a_group, pause_after, retry_unknown
-from ._encoding import NotFinite, check_finite
+from ._encoding import check_finite
 from ._taskiq.deliveries import Deliveries, give_back
 from ._taskiq.occurrences import Occurrence, Occurrences
 from ._taskiq.send_once import send_once
 from ._taskiq.threads import Threads
+from ._values import as_stored, from_stored
 from ._working.loop_watch import LoopWatch
 from .client import connect
 from .errors import MufakatError
@@ -202,7 +204,7 @@ class MufakatScheduler(TaskiqScheduler):
 
 
 class MufakatResultBackend(AsyncResultBackend[Returned]):
-    """Stores task results in the cache, whose default policy does not evict them. Results must be JSON-serializable.
+    """Stores task results in the cache, whose default policy does not evict them. A result is bytes, or JSON.
 
     Args:
         addresses: node addresses, as a list or comma-separated.
@@ -225,13 +227,13 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         self._ttl = ttl
 
     async def set_result(self, task_id: str, result: TaskiqResult[Returned]) -> None:
-        """Stores the result of a task. A result with NaN or infinity is stored as an error."""
+        """Stores the result of a task. A result without a JSON form, such as NaN, is stored as an error."""
         try:
-            # Pydantic would replace these numbers with None.
-            check_finite(result.model_dump(include={"return_value"}))
-        except NotFinite as error:
-            result = result.model_copy(update={"is_err": True, "return_value": None, "error": ValueError(str(error))})
-        await self._results.put(task_id, result.model_dump(mode="json"), ttl=self._ttl, evictable=False)
+            fields = _fields_of(result, "return_value")
+        except (TypeError, ValueError) as error:
+            failed = {"is_err": True, "return_value": None, "error": ValueError(str(error))}
+            fields = result.model_copy(update=failed).model_dump(mode="json")
+        await self._results.put(task_id, fields, ttl=self._ttl, evictable=False)
 
     async def is_result_ready(self, task_id: str) -> bool:
         """Returns True if the result of the task is stored."""
@@ -246,18 +248,31 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         value = await self._results.get(task_id)
         if value is None:
             raise ResultGetError
-        return TaskiqResult[Returned].model_validate(value)
+        return TaskiqResult[Returned].model_validate(_restored(value, "return_value"))
 
     async def set_progress(self, task_id: str, progress: TaskProgress[Any]) -> None:
-        """Stores the progress of a task. Raises `ValueError` if it contains NaN or infinity."""
-        check_finite(progress.model_dump())
-        await self._progress.put(task_id, progress.model_dump(mode="json"), ttl=self._ttl, evictable=False)
+        """Stores the progress of a task. Raises `TypeError` or `ValueError` if it has no JSON form."""
+        await self._progress.put(task_id, _fields_of(progress, "meta"), ttl=self._ttl, evictable=False)
 
     async def get_progress(self, task_id: str) -> TaskProgress[Any] | None:
         """Returns the progress of a task, or None if the task has not reported any."""
         value = await self._progress.get(task_id)
-        return None if value is None else TaskProgress[Any].model_validate(value)
+        return None if value is None else TaskProgress[Any].model_validate(_restored(value, "meta"))
 
     async def shutdown(self) -> None:
         """Disconnects from the cluster."""
         await self._client.close()
+
+
+def _fields_of(model: BaseModel, name: str) -> dict[str, Any]:
+    """Returns the JSON form of a model whose field `name` has a value of the program.
+
+    pydantic alone would turn bytes into text, and NaN into None.
+    """
+    model = model.model_copy(update={name: as_stored(getattr(model, name))})
+    check_finite(model.model_dump(include={name}))
+    return model.model_dump(mode="json")
+
+
+def _restored(fields: dict[str, Any], name: str) -> dict[str, Any]:
+    return fields | {name: from_stored(fields.get(name))}

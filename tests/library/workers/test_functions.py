@@ -260,14 +260,6 @@ async def test_sys_exit_in_the_last_attempt_makes_a_dead_letter_and_leaves_run()
         assert node.values_of("queue.reject", "reason") == ["SystemExit: 2"]
 
 
-async def test_invalid_type_stops_the_worker_and_makes_no_dead_letter():
-    async with working(print, type=dict[str, int] | dict[int, int]) as (running, node):
-        with pytest.raises(TypeError):
-            await running
-
-        assert not node.of("queue.reject")
-
-
 async def test_current_message_is_that_of_the_calling_thread():
     seen = {}
 

@@ -19,7 +19,7 @@ from .._connection.calls import Calls
 from .._connection.link import deliveries_in
 from .._connection.subscription import Subscription
 from .._isolation import Isolation
-from .._values import as_type
+from .._values import from_stored
 from ..backoff import Backoff
 from ..errors import MufakatError, OutcomeUnknown, Unavailable
 from .message import RETRY, VISIBILITY_SECONDS, Message, reason_of
@@ -408,13 +408,10 @@ class Consumer(Holder):
 def _convert_payload(message: Message[Any], kind: Any) -> str | None:
     """Converts the payload to `kind`. Returns None on success, otherwise the reason for rejecting the message."""
     try:
-        message.payload = as_type(message.payload, kind)
+        message.payload = from_stored(message.payload, kind)
         return None
     except Exception as error:
-        detail = str(error)
-        if not isinstance(error, msgspec.ValidationError):
-            # Either the type is invalid, and this call raises again, or its `__post_init__` has failed.
-            msgspec.convert([], list[kind])
-            detail = reason_of(error)
+        # A `__post_init__` or a validator may raise any error.
+        detail = str(error) if isinstance(error, msgspec.ValidationError) else reason_of(error)
         logger.error("%r does not match the type %s, and becomes a dead letter: %s", message, kind, detail)
         return f"the payload does not match the type {kind}: {detail}"

@@ -48,6 +48,12 @@ class Draft:
     body: Mapping[str, Any]
 
 
+def _body_of(draft: Draft) -> Mapping[str, Any]:
+    if not isinstance(draft, Draft):
+        raise TypeError(f"`then` contains a {type(draft).__name__}, but must be a list of `queue.draft(payload)`.")
+    return draft.body
+
+
 @dataclass(slots=True)
 class Settling:
     """An ack, nack or reject, and its progress."""
@@ -149,7 +155,7 @@ class Message(Generic[Payload]):
                 such a block after one visibility timeout. Without `then`, see `OutcomeUnknown`.
             OutcomeUnknown: the client repeats the request in the background, until you call `nack` or `reject`.
         """
-        drafts = [draft.body for draft in several(then, "then")]
+        drafts = [*map(_body_of, several(then, "then"))]
         return await self._end("queue.ack", {"then": drafts} if drafts else {})
 
     async def nack(self, delay: float | None = None, *, reason: str | None = None, hold: Scope | None = None) -> bool:

@@ -10,7 +10,8 @@ from typing import Any, Generic, ParamSpec, overload
 
 import mufakat
 
-from .._arguments import key_of, several
+from .._annotations import ANNOTATION
+from .._arguments import key_of, several, several_payloads
 from .._sweeps import Progress
 from .._threads import Portal
 from ..backoff import Backoff
@@ -146,11 +147,11 @@ class Receiving:
 
     @overload
     def worker(
-        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+        self, function: None = None, /, *, type: Any = ANNOTATION, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
 
     def worker(
-        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+        self, function: Any = None, /, *, type: Any = ANNOTATION, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Any:
         """Registers a function as a worker. `Client.run` calls it for each message."""
         make = self._receiving.worker(type=type, retry=retry, concurrency=concurrency)
@@ -212,7 +213,7 @@ class Queue(Receiving):
     ) -> list[str]:
         """Enqueues several messages in order and returns their ids."""
         # Consume the iterable in this thread, because a slow generator would block the event loop.
-        made = [*several(payloads, "payloads")]
+        made = [*several_payloads(payloads)]
         sending = self._queue.send_many(
             made, delay=delay, at=at, priority=priority, ttl=ttl, group=group, headers=headers
         )

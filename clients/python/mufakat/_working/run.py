@@ -151,7 +151,7 @@ class Run:
         self._watch.follow(consumer)
         with closing(consumer):
             while True:
-                message = await consumer.next(handler.type)
+                message = await consumer.next(Any if handler.is_inferred else handler.type)
                 self._watch.keep(message)
                 jobs.start(message, self._work(handler, message, threads), handler.name)
 

@@ -1,0 +1,202 @@
+"""Tests bytes, subclasses of JSON's types, pydantic's dataclasses, and single values in place of a list."""
+
+import json
+from dataclasses import dataclass
+from datetime import date
+from math import nan
+from typing import Annotated, Generic, NamedTuple, TypedDict, TypeVar
+
+import msgspec
+import pydantic
+import pytest
+
+import mufakat.sync
+from mufakat._encoding import encode
+from mufakat._values import BATCH_MAX, as_stored, as_type, from_stored
+from tests.library.scripted import given, scripted
+
+Item = TypeVar("Item")
+
+
+class Mail(pydantic.BaseModel):
+    to: str
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+class Loud(str):
+    def __str__(self) -> str:
+        return self.upper()
+
+
+class Measured(float): ...
+
+
+class Count(int): ...
+
+
+def test_subclasses_are_encoded_as_by_the_standard_library():
+    value = {Loud("a"): [Loud("b"), Loud(""), Measured(1.5), Measured(0), Count(0)], Count(7): None}
+
+    assert json.loads(json.dumps(value)) == json.loads(encode(as_stored(value)))
+
+
+@pytest.mark.parametrize("value", [[Measured(nan)], {True: 1}, {None: 1}, {1: "a", "1": "b"}, {"$bytes": "YQ=="}])
+def test_value_that_would_change_is_refused(value):
+    with pytest.raises((TypeError, ValueError)):
+        encode(as_stored(value))
+
+
+@pytest.mark.parametrize("value", [{"$bytes": "?"}, {"$bytes": 1}, {"$bytes": "YQ==", "a": 1}, [{"$bytes": "YQ=="}]])
+def test_dict_that_only_resembles_bytes_stays_a_dict(value):
+    assert value == from_stored(json.loads(encode(as_stored(value))))
+
+
+def test_bytes_that_were_stored_as_base64_text_can_still_be_read():
+    assert b"abc" == from_stored("YWJj", bytes)
+
+
+async def test_no_queue_call_sends_bytes_that_would_arrive_as_text():
+    async with scripted(queue_deq=given()) as (client, node):
+        queue, value = client.queue("q"), {"files": [("a", b"abc")]}
+        message = await queue.take()
+
+        for call in (
+            lambda: queue.send(value),
+            lambda: queue.send({b"name": 1}),
+            lambda: queue.send(1, headers={"trace": b"abc"}),
+            lambda: queue.send_many([*range(2 * BATCH_MAX), value]),
+            lambda: queue.schedule("s", every=60, payload=value),
+            lambda: message.ack(then=[queue.draft(value)]),
+        ):
+            with pytest.raises(TypeError, match="would arrive as text"):
+                await call()
+
+        assert ["queue.deq"] == [each.operation for each in node.asked if each.operation.startswith("queue.")]
+
+
+@pytest.mark.parametrize(
+    "single", ["hi", b"hi", bytearray(b"hi"), memoryview(b"hi"), {"to": "a"}, Mail(to="a"), Point(1, 2)], ids=type
+)
+async def test_send_many_refuses_a_single_payload(single, nowhere):
+    async with mufakat.connect(nowhere) as client:
+        with pytest.raises(TypeError, match="must be a list"):
+            await client.queue("q").send_many(single)
+    with mufakat.sync.connect(nowhere) as blocking, pytest.raises(TypeError, match="must be a list"):
+        blocking.queue("q").send_many(single)
+
+
+async def test_other_lists_are_not_confused_with_one_value():
+    async with scripted(queue_deq=given()) as (client, _):
+        queue = client.queue("q")
+        message = await queue.take()
+
+        for call in (
+            lambda: queue.dead.redrive(b"12"),
+            lambda: client.cache().delete_many(b""),
+            lambda: message.ack(then={"to": "a"}),
+            lambda: message.ack(then=[{"to": "a"}]),
+        ):
+            with pytest.raises(TypeError, match="must be a list"):
+                await call()
+
+
+# pydantic's dataclasses
+
+
+@pydantic.dataclasses.dataclass
+class Refund:
+    cents: int = pydantic.Field(default=1, gt=0)
+
+
+@pydantic.dataclasses.dataclass
+class Positive(Generic[Item]):
+    cents: pydantic.PositiveInt
+
+
+@dataclass
+class Tree:
+    children: "list[Tree]"
+    refund: Refund | None = None
+
+
+@pydantic.dataclasses.dataclass
+class Outer:
+    refund: Refund
+
+
+class Typed(TypedDict):
+    refund: Refund
+
+
+class Pair(NamedTuple):
+    number: int
+    refund: Refund
+
+
+class Renamed(msgspec.Struct, tag=True, rename="upper"):
+    refund: Refund
+
+
+class Other(msgspec.Struct, tag=True, rename="upper"):
+    refund: dict[str, int]
+
+
+class Row(msgspec.Struct, tag=True, array_like=True):
+    refund: Refund
+
+
+@pytest.mark.parametrize(
+    ("kind", "around"),
+    [
+        (Refund, lambda each: each),
+        (Refund | None, lambda each: each),
+        (Annotated[Refund, msgspec.Meta(title="a")], lambda each: each),
+        (Positive[int], lambda each: each),
+        (list[Refund], lambda each: [each]),
+        (tuple[int, Refund], lambda each: [1, each]),
+        (dict[int, Refund], lambda each: {"1": each}),
+        (Tree, lambda each: {"children": [{"children": [], "refund": each}], "refund": None}),
+        (Outer, lambda each: {"refund": each}),
+        (Typed, lambda each: {"refund": each}),
+        (Pair, lambda each: [1, each]),
+        (Renamed | Other, lambda each: {"type": "Renamed", "REFUND": each}),
+        (Row, lambda each: ["Row", each]),
+    ],
+)
+def test_pydantic_dataclass_is_validated_at_any_depth(kind, around):
+    valid = around({"cents": 5})
+
+    assert valid == json.loads(encode(as_type(valid, kind)))
+    with pytest.raises(msgspec.ValidationError, match="greater than 0"):
+        as_type(around({"cents": -1}), kind)
+
+
+def test_other_member_of_a_union_is_not_validated():
+    assert Other({"cents": -1}) == as_type({"type": "Other", "REFUND": {"cents": -1}}, Renamed | Other)
+
+
+def test_pydantic_dataclass_keeps_its_defaults_aliases_and_bytes():
+    @pydantic.dataclasses.dataclass(config={"strict": True, "extra": "forbid"})
+    class Upload:
+        data: bytes
+        day: date
+        either: Refund | Outer
+        file_name: str = pydantic.Field(alias="fileName")
+
+    sent = Upload(b"\xff", date(2026, 1, 2), Refund(), fileName="a")
+
+    assert sent == as_type(json.loads(encode(as_stored(sent))), Upload)
+    assert Refund(1) == as_type({}, Refund)
+
+
+def test_pydantic_dataclass_that_a_second_validation_changes_is_refused():
+    @pydantic.dataclasses.dataclass
+    class Price:
+        cents: Annotated[int, pydantic.AfterValidator(lambda euros: euros * 100)]
+
+    with pytest.raises(ValueError, match="cannot be restored"):
+        as_stored([Price(1)])
