@@ -7,10 +7,21 @@ import click
 from .commands import ServiceCommands
 from .connection import Cluster, with_cluster_and_json
 from .databases import ESCAPE, escaped, name_in, readable
-from .errors import NotFound
+from .errors import CommandFailed, NotFound
 from .listings import Cells, limit_option, print_pages
-from .output import NONE, in_bytes, note, print_json, print_table, print_value, seconds, visible
-from .values import HELP, Seconds, value_of
+from .output import (
+    NONE,
+    check_raw_output,
+    in_bytes,
+    note,
+    print_json,
+    print_raw,
+    print_table,
+    print_value,
+    seconds,
+    visible,
+)
+from .values import HELP, RAW_OPTION, Seconds, value_of
 
 if TYPE_CHECKING:
     from mufakat import Client
@@ -36,16 +47,23 @@ def command() -> None:
 @command.command("get")
 @click.argument("key")
 @_DB
+@click.option("--raw", "is_raw", is_flag=True, help="Print the bytes of the value, without a newline.")
 @with_cluster_and_json
-def get_command(cluster: Cluster, key: str, db: int | None) -> None:
+def get_command(cluster: Cluster, key: str, db: int | None, *, is_raw: bool) -> None:
     """Print the value of KEY: a string as it is, other values as JSON. Exit code 5: the key does not exist.
 
     A Redis collection, such as a list, is printed as JSON with `$type`, `length` and the first 1,000 `items`.
     """
+    if is_raw:
+        check_raw_output(is_json=cluster.is_json)
     response = cluster.read("cache.get", key=name_in(db, key))
     if not response["ok"]:
         raise NotFound(f"There is no value for `{key}`.", response)
-    cluster.print_response(response, lambda: print_value(response["val"]))
+    value = response["val"]
+    if is_raw and isinstance(value, dict) and value.keys() == {"$type", "length", "items"}:
+        # The response has only the start of a collection, and nothing of a large bitmap.
+        raise CommandFailed(f"`{key}` is a Redis {value['$type']}, which --raw cannot print. Use a Redis client.")
+    cluster.print_response(response, lambda: print_raw(value) if is_raw else print_value(value))
 
 
 @command.command(
@@ -57,6 +75,7 @@ def get_command(cluster: Cluster, key: str, db: int | None) -> None:
 @_DB
 @click.argument("value")
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
+@RAW_OPTION
 @_TTL
 @click.option("--tag", "tags", multiple=True, help="A tag for `invalidate`. Can be repeated.")
 @click.option(
@@ -78,9 +97,10 @@ def put_command(
     if_version: int | None,
     *,
     is_text: bool,
+    is_raw: bool,
     evictable: bool | None,
 ) -> None:
-    name, given = name_in(db, key), value_of(value, is_text=is_text)
+    name, given = name_in(db, key), value_of(value, is_text=is_text, is_raw=is_raw)
     response = cluster.ask(
         "cache.put", key=name, val=given, ttl=ttl, tags=tags or None, if_version=if_version, evictable=evictable
     )

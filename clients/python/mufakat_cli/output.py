@@ -69,9 +69,42 @@ def as_text(value: Any) -> str:
     return value if isinstance(value, str) else encode(value)
 
 
+def as_json(payload: Any) -> Any:
+    """Returns a payload that the library has received, as it was in the response."""
+    from mufakat._values import as_stored
+
+    return as_stored(payload) if isinstance(payload, bytes) else payload
+
+
+def as_raw(value: Any) -> bytes:
+    """Returns the bytes of a binary value, and the UTF-8 of `as_text` for any other value."""
+    from mufakat._values import from_stored
+
+    value = from_stored(value)
+    return value if isinstance(value, bytes) else as_text(value).encode()
+
+
 def print_value(value: Any) -> None:
     text = as_text(value)
-    click.echo(visible(text, keep="\n\t") if sys.stdout.isatty() else text)
+    # `click.echo` would remove colour codes from the value.
+    print(visible(text, keep="\n\t") if sys.stdout.isatty() else text, flush=True)
+
+
+def check_raw_output(*, is_json: bool) -> None:
+    """Raises `click.UsageError` if the command cannot print with `--raw`."""
+    if is_json:
+        raise click.UsageError("--raw and --json cannot be combined: both set the format of the output.")
+    if sys.stdout is None or sys.stdout.isatty():
+        raise click.UsageError("--raw does not write to a terminal. Redirect the output to a file or a pipe.")
+
+
+def print_raw(value: Any) -> None:
+    """Prints a value as bytes, without a newline."""
+    rest = memoryview(as_raw(value))
+    # With PYTHONUNBUFFERED, a write can be partial.
+    while rest:
+        rest = rest[sys.stdout.buffer.write(rest) :]
+    sys.stdout.buffer.flush()
 
 
 def note(sentence: str) -> None:

@@ -2,9 +2,10 @@
 
 A value is an argument, `@FILE`, or `-` for standard input. Valid JSON is stored as JSON, and other input as text.
 Input that looks like JSON with a mistake, such as an extra comma, is rejected. JSON is sent exactly as it was
-written, so numbers keep all their digits.
+written, so numbers keep all their digits. With `--raw`, the input is stored as bytes.
 """
 
+import os
 import re
 import sys
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
@@ -26,7 +27,9 @@ LINES_SUFFIXES = (".jsonl", ".ndjson", ".jsonlines")
 UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 HELP = "VALUE is JSON, or else text. @FILE reads it from a file, and - from standard input."
+RAW_OPTION = click.option("--raw", "is_raw", is_flag=True, help="Treat VALUE as bytes, and keep a final newline.")
 
+_TOO_LARGE = "no value can be that large"
 _GAP = r"(?: \s | (?<!\S) (?: (?://|\#)[^\n]*+ | /\*.*?\*/ ) )"
 _QUOTED = r"""(?: "(?:[^"\\]|\\.)*+(?:"|\Z) | '(?:[^'\\]|\\.)*+' )"""
 _NAMED = r"""\s*+ : (?: \s*+ [\w$-][^\[\]{},:;"'\n]*+ )?+"""
@@ -99,17 +102,25 @@ def command_of(words: tuple[str, ...]) -> tuple[str, ...]:
     return words
 
 
-def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
+def value_of(given: str, *, is_text: bool = False, is_raw: bool = False) -> "str | Raw":
     """Reads and parses a value argument.
 
     Args:
         is_text: treat the input as text, even if it looks like JSON.
+        is_raw: treat the input as bytes.
 
     Raises:
         click.BadParameter: the input cannot be read, or it looks like JSON but is invalid.
     """
     import msgspec
 
+    if is_raw:
+        from mufakat._values import as_stored
+
+        if is_text:
+            raise click.UsageError("--raw and --text cannot be combined: a value is either bytes or text.")
+        data = _read_bytes(given) if _names_input(given) else os.fsencode(given)
+        return msgspec.Raw(msgspec.json.encode(as_stored(data)))
     text = _read(given)
     if is_text:
         return text
@@ -209,28 +220,43 @@ def _json_mistake(text: str, error: str, *, is_json_file: bool) -> str:
     return wrong if is_meant else ""
 
 
-def _read(given: str, bytes_max: int = BYTES_MAX, advice: str = "no value can be that large") -> str:
+def _read(given: str, bytes_max: int = BYTES_MAX, advice: str = _TOO_LARGE) -> str:
+    return _text_of(_read_bytes(given, bytes_max, advice), _place_of(given)) if _names_input(given) else given
+
+
+def _names_input(given: str) -> bool:
+    return given == "-" or given.startswith("@")
+
+
+def _place_of(given: str) -> str:
+    return "standard input" if given == "-" else given[1:]
+
+
+def _read_bytes(given: str, bytes_max: int = BYTES_MAX, advice: str = _TOO_LARGE) -> bytes:
+    """Reads `-` or `@FILE`."""
     if given == "-":
         try:
-            return _text_of(sys.stdin.buffer, "standard input", bytes_max, advice)
+            return _limited(sys.stdin.buffer, _place_of(given), bytes_max, advice)
         except OSError as error:
             raise click.BadParameter(f"Standard input cannot be read: {error.strerror}.") from None
-    if not given.startswith("@"):
-        return given
     try:
         with open(given[1:], "rb") as file:
-            return _text_of(file, given[1:], bytes_max, advice)
+            return _limited(file, _place_of(given), bytes_max, advice)
     except OSError as error:
         raise click.BadParameter(
             f"{given[1:]}: {error.strerror}. (To pass a text that begins with @, write it as JSON: '\"{given}\"'.)"
         ) from None
 
 
-def _text_of(file: IO[bytes], name: str, bytes_max: int, advice: str) -> str:
-    """Returns the text of a file. Removes one trailing newline, similar to $(...) in a shell."""
+def _limited(file: IO[bytes], name: str, bytes_max: int, advice: str) -> bytes:
     data = file.read(bytes_max + 1)
     if len(data) > bytes_max:
         raise click.BadParameter(f"{name} has more than {bytes_max >> 20} MiB; {advice}.")
+    return data
+
+
+def _text_of(data: bytes, name: str) -> str:
+    """Returns the text of a file. Removes one trailing newline, similar to $(...) in a shell."""
     # PowerShell 5.1 writes UTF-16 with `>`, and adds a byte order mark to UTF-8.
     encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
     try:
@@ -238,5 +264,5 @@ def _text_of(file: IO[bytes], name: str, bytes_max: int, advice: str) -> str:
         if "\0" in text[:2]:
             raise ValueError("UTF-16 without a byte order mark, or UTF-32")
     except ValueError:
-        raise click.BadParameter(f"{name} is not valid UTF-8. Encode it first, for example with `base64`.") from None
+        raise click.BadParameter(f"{name} is not valid UTF-8. For one value of bytes, use --raw.") from None
     return text.removesuffix("\n").removesuffix("\r")

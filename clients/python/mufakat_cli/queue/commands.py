@@ -19,8 +19,20 @@ from ..commands import ServiceCommands
 from ..connection import Cluster, with_cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NotFound
 from ..listings import Cells, Page, limit_option, print_pages, ranked_pages
-from ..output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible, warn
-from ..values import HELP, Seconds, command_of, lines_of, looks_like_json_lines, value_of
+from ..output import (
+    NONE,
+    as_text,
+    check_raw_output,
+    in_bytes,
+    note,
+    print_raw,
+    print_table,
+    print_value,
+    seconds,
+    visible,
+    warn,
+)
+from ..values import HELP, RAW_OPTION, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 from .admin import ADMINISTRATION, STATES, absent, stats_of
 from .limits import RATES, ask_with_limits, held_back, in_words, is_held_back, limit_of, rate_text
 from .moves import MOVES
@@ -91,6 +103,7 @@ for _each in (*ADMINISTRATION, *COMMANDS, *MOVES):
 @click.argument("queue")
 @click.argument("value")
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
+@RAW_OPTION
 @click.option("--lines", "has_lines", is_flag=True, help="Send each line as a message: JSON, or text with --text.")
 @click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before delivery.")
 @click.option("--at", type=Moment(), help="Earliest delivery time: 08:00, or 2026-12-21T08:00:00+01:00.")
@@ -115,6 +128,7 @@ def send_command(
     key: str | None,
     *,
     is_text: bool,
+    is_raw: bool,
     has_lines: bool,
 ) -> None:
     if at is not None and delay is not None:
@@ -122,11 +136,13 @@ def send_command(
     options: dict[str, Any] = {"delay": delay, "not_before": at, "priority": priority, "ttl": ttl, "group": group}
     options["headers"] = dict(map(_header, headers)) or None
     if has_lines:
+        if is_raw:
+            raise click.UsageError("--raw and --lines cannot be combined: bytes have no lines. Use --text.")
         if dedup_id is not None:
             raise click.UsageError("--once and --lines cannot be combined: only one line would be sent. Use --key.")
         _send_lines(cluster, queue, lines_of(value, is_text=is_text), options, key)
         return
-    payload = value_of(value, is_text=is_text)
+    payload = value_of(value, is_text=is_text, is_raw=is_raw)
     if not is_text and looks_like_json_lines(value, payload):
         warn("all lines form one message. Use --lines for one message per line, or --text.")
     options |= {"payload": payload, "dedup_id": dedup_id}
@@ -197,6 +213,7 @@ def _header(text: str) -> tuple[str, str]:
     help="Time until the message is redelivered. Default: the queue's `visibility`.",
 )
 @click.option("--ack", "is_done", is_flag=True, help="Print only the values, then acknowledge them.")
+@click.option("--raw", "is_raw", is_flag=True, help="With --ack, print only the bytes of one value.")
 @with_cluster_and_json
 def receive_command(
     cluster: Cluster,
@@ -208,6 +225,7 @@ def receive_command(
     *,
     is_strict: bool,
     is_done: bool,
+    is_raw: bool,
 ) -> None:
     """Receive a message from QUEUE. It is redelivered unless it is acknowledged in time.
 
@@ -218,6 +236,10 @@ def receive_command(
     source = source_from(names, prefix, is_strict=is_strict)
     if is_done and sys.stdout is None:
         raise click.UsageError("Standard output is closed, so --ack would lose the messages.")
+    if is_raw:
+        if not is_done or count > 1:
+            raise click.UsageError("--raw prints nothing but one value. Add --ack, and omit --max.")
+        check_raw_output(is_json=cluster.is_json)
     is_set = len(names) != 1 or is_strict
     if is_set:
         response = cluster.run(lambda client: take_as_response(client, source, count, wait, visibility))
@@ -234,7 +256,9 @@ def receive_command(
         for receipt, each in zip(receipts, messages, strict=True):
             fields = ([] if is_done else [receipt]) + ([visible(each["queue"])] if is_set else [])
             start = "".join(field + ("\t" if is_set else " ") for field in fields)
-            if is_done:
+            if is_raw:
+                print_raw(each["payload"])
+            elif is_done:
                 print_value(start + as_text(each["payload"]))
             else:
                 # Escape line breaks, so that each message takes one line.
@@ -295,6 +319,7 @@ class RunCommand(click.Command):
 )
 @click.option("--hold", type=click.Choice(HOLDS), help="After exit code 75, deliver nothing of the group or queue.")
 @click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Duration of --hold.")
+@click.option("--raw", "is_raw", is_flag=True, help="Give COMMAND the bytes of the value, without a newline.")
 @with_cluster
 def run_command(
     cluster: Cluster,
@@ -308,6 +333,7 @@ def run_command(
     delay: float | None,
     *,
     has_separator: bool,
+    is_raw: bool,
     is_strict: bool,
 ) -> None:
     """Run COMMAND for each message of QUEUE, or of the queues that --queue or --prefix selects.
@@ -340,7 +366,7 @@ def run_command(
     from .worker import Worker
 
     asked = Hold(delay, hold) if hold and delay else None
-    worker = Worker(source, words, concurrency, idle, drain, hold=asked)
+    worker = Worker(source, words, concurrency, idle, drain, hold=asked, is_raw=is_raw)
     sys.exit(cluster.run(worker.run))
 
 

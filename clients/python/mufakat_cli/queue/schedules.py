@@ -9,7 +9,7 @@ from ..connection import Cluster, with_cluster_and_json
 from ..errors import NotFound
 from ..listings import Cells, Page, limit_option, print_pages
 from ..output import NONE, seconds
-from ..values import HELP, Seconds, value_of
+from ..values import HELP, RAW_OPTION, Seconds, value_of
 
 #: Maximum number of schedules in one request.
 PAGE_MAX = 100
@@ -34,15 +34,18 @@ PAGE_MAX = 100
     help="Which missed messages to send after the cluster was down. Default: last.",
 )
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
+@RAW_OPTION
 @click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
 @click.option("--ttl", type=Seconds(above=True), help="Time until each message expires.")
 @click.option("--group", metavar="NAME", help="Message group. The runs are delivered in order, one at a time.")
 @click.option("--once", "dedup_id", metavar="NAME", help="Skip a run if the queue has a message with this name.")
 @with_cluster_and_json
-def schedule_command(cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, **options: Any) -> None:
+def schedule_command(
+    cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, is_raw: bool, **options: Any
+) -> None:
     if (options["cron"] is None) == (options["every"] is None):
         raise click.UsageError("Give exactly one of --cron and --every.")
-    payload = value_of(value, is_text=is_text)
+    payload = value_of(value, is_text=is_text, is_raw=is_raw)
     response = cluster.ask("queue.schedule", name=name, queue=queue, payload=payload, **options)
     cluster.print_response(response, lambda: click.echo(response["next_due"]))
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ..connection import PAGE_MAX
+from ..output import as_json
 from .limits import is_held_back, is_stopped
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ async def take_as_response(
 
 
 def _fields_of(message: "Message[Any]") -> dict[str, Any]:
-    fields = {"msg_id": message.id, "payload": message.payload, "receipt": message._receipt}
+    fields = {"msg_id": message.id, "payload": as_json(message.payload), "receipt": message._receipt}
     optional = {"visibility": message._reported_visibility, "headers": message.headers, "suspect": message.is_suspect}
     fields |= {"delivery": message.delivery, "queue": message.queue}
     return fields | {name: value for name, value in optional.items() if value}

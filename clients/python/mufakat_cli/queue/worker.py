@@ -33,7 +33,7 @@ from ..guard.guard import FORWARDED_SIGNALS
 from ..guard.guarded import Exit, Guarded
 from ..guard.pool import GuardPool
 from ..lock.running import KILL_SECONDS, add_signal_handlers
-from ..output import as_text, note, seconds, visible, warn
+from ..output import as_json, as_raw, as_text, note, seconds, visible, warn
 from .limits import held_back, is_stopped
 from .sets import find_held_back, queues_of
 
@@ -56,6 +56,7 @@ class Worker:
         idle_s: the worker exits after this time without work; None means never.
         drain_s: the time that running commands get after SIGTERM.
         hold: what waits, and for how long, when a command exits with `HOLD_CODE`.
+        is_raw: a command reads the bytes of the value, instead of a line.
     """
 
     def __init__(
@@ -67,9 +68,11 @@ class Worker:
         drain_s: float,
         *,
         hold: Hold | None = None,
+        is_raw: bool = False,
     ) -> None:
         self._source = source
         self._hold = hold
+        self._is_raw = is_raw
         self._words = words
         self._guards = GuardPool(words, KILL_SECONDS)
         self._concurrency = concurrency
@@ -227,7 +230,7 @@ class Worker:
             # If this process is suspended just before an extension, the message stays hidden only for this time.
             return (message.visibility or VISIBILITY_SECONDS) * (1 - EXTENDED_SHARE)
 
-        stdin = f"{as_text(message.payload)}\n".encode()
+        stdin = as_raw(message.payload) if self._is_raw else f"{as_text(as_json(message.payload))}\n".encode()
         ended = await Guarded().run_in(self._guards, time_left_s, _variables(message), stdin)
         if ended.errno:
             # Stop the worker. Otherwise every message of the queue would fail and become a dead letter.
