@@ -116,6 +116,14 @@ CORRECTED: dict[str, str] = {
         "A program could not go on with what it can compute itself, because the cache was away."
     ),
     **{
+        f'{release}: .mufakat.{client}{name}.worker.type was "keyword-only = typing.Any"': (
+            "A worker ignored its annotation, and computed with values of another type. It is now the default."
+        )
+        for name, first in (("Queue", "a6f0564"), ("Queues", "eca1a505"))
+        for release in since(first, through="eca1a505")
+        for client in ("", "sync.")
+    },
+    **{
         f'{release}: .mufakat.{name}.lease was "keyword-only = 30.0"': _RENEWED
         for release in since("a6f0564", through="8ce8e026")
         for name in ("Cache.cached", "Cache.get_or_set", "sync.Cache.cached", "sync.Cache.get_or_set")
