@@ -15,6 +15,7 @@ import msgspec
 from kombu.utils import json
 
 from .._encoding import encode
+from .._values import as_stored
 
 
 class _Properties(msgspec.Struct):
@@ -32,7 +33,7 @@ class _Envelope(msgspec.Struct, rename="kebab"):
 
 def payload_of(message: Mapping[str, Any]) -> Any:
     try:
-        encode(message)
+        encode(as_stored(message))
     except (TypeError, ValueError):
         return json.dumps(message)
     return message
