@@ -143,6 +143,9 @@ class Transport(Protocol):
 
     def is_connected(self, peer: NodeId) -> bool: ...
 
+    def is_backed_up(self, peer: NodeId) -> bool:
+        """Returns True if earlier messages to `peer` wait for the connection to accept them."""
+
     def known_by(self, peer: NodeId) -> int | None:
         """Returns the highest log version that `peer` supports. Returns None for a disconnected peer, because it
         may restart with an older release. Also returns None if the peer's disk was replaced."""

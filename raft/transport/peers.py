@@ -259,6 +259,10 @@ class HttpTransport:
         link = self._links.get(peer)
         return link is not None and link.connected
 
+    def is_backed_up(self, peer: NodeId) -> bool:
+        link = self._links.get(peer)
+        return link is not None and link.unsent_bytes > 0
+
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         return await self._link(to).change_members(self._group, change)
 
