@@ -87,7 +87,9 @@ class Applicant:
     def request(self) -> JoinRequest:
         core, admission = self._core, self._core.admission
         is_new = bool(admission.joining) or not founding.has_group(core)
-        joins = self._settings.joins_itself and is_new and not admission.is_admitted
+        # A disk that its log binds was added before. If it is no member now, an operator has removed it.
+        was_added = admission.is_admitted or (core.id, admission.incarnation) in core.configuration.incarnations
+        joins = self._settings.joins_itself and is_new and not was_added
         return JoinRequest(core.id, admission.incarnation, self._settings.address, joins)
 
     @property

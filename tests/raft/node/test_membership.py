@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from mufakat_server.raft.admission.messages import TOO_OLD, WAIT, JoinReply, JoinRequest
+from mufakat_server.raft.core.admission_state import AdmissionState
 from mufakat_server.raft.core.errors import ConfigurationBusy
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
 from mufakat_server.raft.core.types import NO_NODE
@@ -170,8 +171,12 @@ async def test_a_new_node_joins_as_a_learner_and_is_promoted_when_it_has_caught_
     assert newcomer.core.configuration.address_of("a") == "a:1"
 
 
-async def test_a_node_that_was_removed_does_not_join_again_by_itself(group, leader):
-    """Operators remove a node before they shut it down. A restart in between must not undo the removal."""
+@pytest.mark.parametrize("is_still_joining", [False, True])
+async def test_a_node_that_was_removed_does_not_join_again_by_itself(group, leader, is_still_joining, monkeypatch):
+    """Operators remove a node before they shut it down. A restart in between must not undo the removal, even if the
+    node has not deleted its file `JOINING` yet."""
+    if is_still_joining:
+        monkeypatch.setattr(AdmissionState, "on_binding_stored", lambda self: None)
     removed = group.run("d", joins=True, joins_itself=True)
     await eventually(lambda: removed.core.is_voter)
     assert leader.core.configuration.address_of("d") == "d:1"
