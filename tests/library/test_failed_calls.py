@@ -178,7 +178,7 @@ async def test_closing_the_client_ends_a_write_with_its_outcome(path, monkeypatc
 
         with pytest.raises(error):
             await asyncio.wait_for(putting, 20)
-        await eventually(lambda: asked.socket.closed)
+        await eventually(lambda: asked.socket.get_extra_info("socket").fileno() == -1)
 
 
 # Deadlines and the lifetime of keys

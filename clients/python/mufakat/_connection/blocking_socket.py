@@ -25,6 +25,7 @@ from weakref import WeakSet
 
 from .ca_file import CaFile
 from .link import CONNECTION_ERRORS, DECODING_ERRORS, NodeLost, Reader
+from .resets import reset_on_close
 from .websocket import CHECK_SECONDS, CONNECT_SECONDS, PING_SECONDS, SILENT_SECONDS, SOCKET_ID, WebSocketLink
 
 #: Only one request is pending, so all have the same id.
@@ -73,6 +74,7 @@ class BlockingSocket:
         link, url = self._link, urlsplit(self._link.address)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+        reset_on_close(self._socket)
         self._socket.settimeout(CONNECT_SECONDS)
         self._socket.connect(link.peer)
         if url.scheme == "https":

@@ -25,6 +25,7 @@ from ..errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavaila
 from .blocking_pool import FirstAttempt
 from .calls import Calls
 from .link import Undo
+from .waiters import Flag
 from .websocket import CHECK_SECONDS
 
 #: Timeout for a request that does not wait for other clients. It is under a second, but long enough for a restart
@@ -69,8 +70,7 @@ class Breaker:
         self.attempt_seconds: float = min(NODE_TIMEOUT_SECONDS + CHECK_SECONDS, self._calls.seconds)
         self._name = name
         self._probe_request = operation, body
-        self._available = asyncio.Event()
-        self._available.set()
+        self._available = Flag(is_set=True)
         #: One timeout per call that has waited over `PROBE_AFTER_SECONDS`. In an outage, they all expire at once.
         self._slow_calls: set[asyncio.Timeout] = set()
         self._probe_task: asyncio.Task[None] | None = None
@@ -83,7 +83,7 @@ class Breaker:
     @property
     def is_available(self) -> bool:
         """True unless the latest probe or call has shown that the group is down."""
-        return self._available.is_set()
+        return self._available.is_set
 
     @property
     def is_confirmed(self) -> bool:

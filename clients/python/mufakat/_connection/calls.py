@@ -30,6 +30,7 @@ from ..errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, erro
 from .blocking_pool import FirstAttempt
 from .link import ANSWER_SECONDS, Answer, NodeLost, Undo, Unreachable
 from .nodes import Connection, Link, Nodes
+from .websocket import WebSocketLink
 
 #: An attempt's own timeout ends this long after the deadline of its call, because only a cancelled attempt is undone.
 OVERRUN_SECONDS = 0.05
@@ -132,7 +133,7 @@ class Calls:
                 first.is_continued = True
                 outcome = first.lost or Answer(first.status, first.body)
                 tried = self._result_of(group, first.socket, outcome, first.sent_s)
-            elif link is not None and (undo is None or each < self.seconds):
+            elif link is not None and (undo is None or each < self.seconds) and link.has_room(operation, wait):
                 # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
                 # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
                 seconds = wait + min(each, self.seconds)
@@ -234,6 +235,12 @@ class Calls:
                     except Unreachable as error:
                         tried = FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({error})."))
                         continue
+                    if isinstance(link, WebSocketLink) and not link.has_room(operation, wait):
+                        tried = FailedAttempt(error_of(link.no_room()))
+                        await link.wait_room()
+                        if not link.is_open:
+                            tried = FailedAttempt(Unavailable(f"The connection to {link.address} was lost."))
+                            continue
                     # The timer above fires only in the next iteration if the process was paused in this one.
                     if loop.time() >= until_s or now_s() >= expires_s:
                         break

@@ -173,6 +173,10 @@ class HttpLink:
         if is_sick != was_sick and self._on_health is not None:
             self._on_health()
 
+    def has_room(self, operation: str, wait: float) -> bool:
+        """Returns True, because a request waits in its pool of connections."""
+        return True
+
     async def ask(
         self,
         operation: str,

@@ -30,6 +30,7 @@ from .http import HttpLink, Sessions, is_healthy, open_http
 from .link import OnLost, ParseFloat, Reader, Unreachable
 from .other_clusters import OtherCluster, check_cluster
 from .sessions import open_polling_session, open_session
+from .waiters import Flag, SharedTask
 from .websocket import NoWebSocket, WebSocketLink, open_websocket
 
 #: A connection to one node.
@@ -65,7 +66,7 @@ class Node:
     link: Link | None = None
     pool: BlockingPool | None = None
     #: The connection attempt in progress.
-    connecting: asyncio.Task[Node] | None = None
+    connecting: SharedTask[Node] | None = None
     #: Until this time, other nodes are tried first.
     avoided_until_s: float = 0.0
     is_given: bool = False
@@ -100,11 +101,11 @@ class Nodes:
         self._http: Sessions | None = None
         #: The current node of each group.
         self._chosen: dict[str, Node] = {}
-        self._finding: dict[str, asyncio.Task[Link]] = {}
+        self._finding: dict[str, SharedTask[Link]] = {}
         #: The task that moves each group away from its sick node.
         self._moving: dict[str, asyncio.Task[None]] = {}
         self.is_closed: bool = False
-        self._closed = asyncio.Event()
+        self._closed = Flag()
 
     @property
     def learned(self) -> dict[str, str | None]:
@@ -141,14 +142,12 @@ class Nodes:
             raise Unreachable("the client was closed")
         finding = self._finding.get(group)
         if finding is None:
-            finding = self._finding[group] = asyncio.create_task(self._find(group), name=f"mufakat finds {group}")
-            finding.add_done_callback(lambda _: self._finding.pop(group))
-            finding.add_done_callback(_retrieve_exception)
-        # Other callers share this task. `asyncio.wait` leaves it running if this caller is cancelled.
-        await asyncio.wait({finding})
-        if finding.cancelled():
+            finding = self._finding[group] = SharedTask(self._find(group), f"mufakat finds {group}")
+            finding.task.add_done_callback(lambda _: self._finding.pop(group))
+        await finding.wait()
+        if finding.task.cancelled():
             raise Unreachable("the client was closed")
-        return finding.result()
+        return finding.task.result()
 
     async def find_other(self, group: str, tried: set[str]) -> Link | None:
         """Connects to a node of the group whose address is not in `tried`.
@@ -159,8 +158,7 @@ class Nodes:
         while not self.is_closed and (left := [it for it in self._candidates(group) if it.address not in tried]):
             node = left[0]
             if node.link is None or not node.link.is_open:
-                # Other callers share this task. `asyncio.wait` leaves it running if this caller is cancelled.
-                await asyncio.wait({self._connect(node)})
+                await self._connect(node).wait()
             if (link := node.link) is not None and link.is_open and group in link.groups:
                 return link
             tried.add(node.address)
@@ -208,7 +206,8 @@ class Nodes:
         if self._on_lost is not None:
             self._on_lost()
         connecting = [node.connecting for node in self._nodes.values() if node.connecting is not None]
-        tasks: list[asyncio.Task[Any]] = [*self._finding.values(), *self._moving.values(), *connecting]
+        shared: list[SharedTask[Any]] = [*self._finding.values(), *connecting]
+        tasks = [*(each.task for each in shared), *self._moving.values()]
         for task in tasks:
             task.cancel()
         if tasks:
@@ -226,7 +225,7 @@ class Nodes:
         trouble: Exception = Unreachable(f"no known node hosts the group `{group}`")
         while waiting or trying:
             if waiting:
-                trying.add(self._connect(waiting.pop(0)))
+                trying.add(self._connect(waiting.pop(0)).task)
             done, trying = await asyncio.wait(
                 trying, timeout=HEAD_START_SECONDS if waiting else None, return_when=asyncio.FIRST_COMPLETED
             )
@@ -293,8 +292,7 @@ class Nodes:
                 check = next(each for each in checks if each.done())
                 node = checks.pop(check)
                 if check.result():
-                    # Other groups share this task. `asyncio.wait` leaves it running if the search is cancelled.
-                    await asyncio.wait({self._connect(node)})
+                    await self._connect(node).wait()
                     if (link := node.link) is not None and link.is_open and not link.is_sick and group in link.groups:
                         return node
             return None
@@ -321,16 +319,15 @@ class Nodes:
 
         return sorted(nodes, key=rank)
 
-    def _connect(self, node: Node) -> asyncio.Task[Node]:
+    def _connect(self, node: Node) -> SharedTask[Node]:
         """Returns the task that connects to the node. Concurrent callers share one task, even across groups."""
         if node.connecting is None:
 
             def on_done(_: object) -> None:
                 node.connecting = None
 
-            node.connecting = asyncio.create_task(self._open(node), name=f"mufakat connects to {node.address}")
-            node.connecting.add_done_callback(on_done)
-            node.connecting.add_done_callback(_retrieve_exception)
+            node.connecting = SharedTask(self._open(node), f"mufakat connects to {node.address}")
+            node.connecting.task.add_done_callback(on_done)
         return node.connecting
 
     async def _open(self, node: Node) -> Node:
@@ -373,9 +370,3 @@ class Nodes:
 def _relevance(error: Exception) -> tuple[bool, bool]:
     """Denied access and a wrong cluster explain most. A TLS error explains more than a node that is down."""
     return isinstance(error, Refused | OtherCluster), isinstance(error, Unreachable) and error.is_about_tls
-
-
-def _retrieve_exception(task: asyncio.Task[Any]) -> None:
-    """Prevents asyncio's "exception was never retrieved" message if all callers of the task were cancelled."""
-    if not task.cancelled():
-        task.exception()

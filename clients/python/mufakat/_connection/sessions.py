@@ -8,10 +8,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
-from aiohttp import ClientRequest, ClientSession, TCPConnector, ThreadedResolver
+from aiohttp import ClientRequest, ClientSession, ThreadedResolver
 
 from .._system_threads import has_greenlets, in_new_thread, original
 from .ca_file import CaFile
+from .resets import ResettingConnector, ResettingResponse, ResettingWebSocket
 
 #: Maximum number of connections for requests that a node answers at once.
 CONNECTIONS_MAX = 100
@@ -22,8 +23,12 @@ WINDOWS_POLLS_MAX = 384
 def open_session(trust: CaFile | None, connections_max: int = CONNECTIONS_MAX) -> ClientSession:
     """Returns an HTTP session without a DNS cache, because a node may move to another IP address."""
     resolver = ThreadedResolver(cast(asyncio.AbstractEventLoop, _Lookups()))
-    connector = TCPConnector(ttl_dns_cache=0, limit=connections_max, resolver=resolver)
-    return ClientSession(connector=connector, request_class=ClientRequest if trust is None else _trusting(trust))
+    return ClientSession(
+        connector=ResettingConnector(ttl_dns_cache=0, limit=connections_max, resolver=resolver),
+        request_class=ClientRequest if trust is None else _trusting(trust),
+        response_class=ResettingResponse,
+        ws_response_class=ResettingWebSocket,
+    )
 
 
 def _trusting(trust: CaFile) -> type[ClientRequest]:

@@ -6,29 +6,25 @@
 
 A frame is a JSON list of requests, `[[7, "cache.delete", {"key": "a"}]]`, or of responses, `[[7, 200, {...}]]`.
 
-This module never retries. While requests or subscriptions are pending, it closes the connection if the node sends
-nothing, not even a pong, for `SILENT_SECONDS`.
+This module never retries. While requests or subscriptions are pending, it resets the connection if the node sends
+nothing, not even a pong, for `SILENT_SECONDS`. It does so sooner if the kernel may be retransmitting an *abandoned*
+write, whose caller no longer waits. Otherwise that write could arrive after the caller's next one, at another node.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from itertools import islice
+from typing import Any, cast
 
 import msgspec
-from aiohttp import (
-    ClientError,
-    ClientSession,
-    ClientWebSocketResponse,
-    ClientWSTimeout,
-    WSMsgType,
-    WSServerHandshakeError,
-)
+from aiohttp import ClientError, ClientSession, ClientWSTimeout, WSMsgType, WSServerHandshakeError
 
 from .._encoding import encode
-from .http import read_health
+from .http import RENEWALS, read_health
 from .link import (
     ANSWER_SECONDS,
     CONNECTION_ERRORS,
@@ -51,6 +47,8 @@ from .link import (
     too_many_waiting,
     why,
 )
+from .resets import ResettingWebSocket
+from .waiters import Waiters
 
 #: Timeout for connecting, including the greeting: the first frame, in which the node describes itself.
 CONNECT_SECONDS = 2.0
@@ -104,7 +102,7 @@ class WebSocketLink:
     def __init__(
         self,
         address: str,
-        socket: ClientWebSocketResponse,
+        socket: ResettingWebSocket,
         greeting: Mapping[str, Any],
         parse_float: ParseFloat | None = None,
         on_lost: OnLost | None = None,
@@ -141,6 +139,11 @@ class WebSocketLink:
         self._last_id = 0
         #: Request id -> (future of the response, deadline, undo callback, whether `$cancel` was sent).
         self._pending: dict[int, tuple[asyncio.Future[Answer], float, Undo | None, bool]] = {}
+        #: The requests that count against the node's limit, until it responds. The value is True for a write.
+        self._counted: dict[int, bool] = {}
+        self._counted_max = int(greeting["limits"].get("requests", 0)) or sys.maxsize
+        #: The calls that wait until the node has room for their request.
+        self._line = Waiters()
         #: Responses that arrived in the same loop iteration in which their callers were cancelled.
         self._crossed: dict[int, Answer] = {}
         self._events: dict[int, WebSocketEvents] = {}
@@ -149,7 +152,10 @@ class WebSocketLink:
         #: The ends of the cancelled requests and subscriptions whose late results must be undone.
         self.late: set[asyncio.Future[Any]] = set()
         self._on_lost = on_lost
-        self._outgoing: list[bytes] = []
+        #: The ids of the abandoned writes that the node has not responded to.
+        self._abandoned: set[int] = set()
+        #: Unsent requests by id.
+        self._outgoing: dict[int, bytes] = {}
         #: Unsent large requests by id. Other requests pass them, so that a lock is renewed in time.
         self._large: dict[int, bytes] = {}
         self._writing: asyncio.Task[None] | None = None
@@ -169,6 +175,25 @@ class WebSocketLink:
     @property
     def subscriptions(self) -> Iterable[Events]:
         return self._events.values()
+
+    def has_room(self, operation: str, wait: float) -> bool:
+        """Returns False if the request must first `wait_room`. A node limits waiting requests separately."""
+        return len(self._counted) + self._line.count < self._counted_max or wait > 0 or operation in RENEWALS
+
+    async def wait_room(self) -> None:
+        """Waits until the node has room for one request, or the connection is lost. The caller must send at once."""
+        if self._lost is None:
+            self._watch_silence()
+            await self._line.wait()
+
+    def no_room(self) -> Mapping[str, Any]:
+        """Returns the error response for a request whose time has ended in `wait_room`."""
+        detail = (
+            f"This client already has {self._counted_max} requests in progress (`stream_requests_max`); make fewer "
+            "calls at once. The request was not executed."
+        )
+        limit = {"limit": "stream_requests_max", "limit_value": self._counted_max}
+        return {"ok": False, "reason": "overloaded", "detail": detail, **limit}
 
     async def ask(
         self,
@@ -210,6 +235,8 @@ class WebSocketLink:
         self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
         if wait:
             self._waits += 1
+        elif operation not in RENEWALS:
+            self._counted[number] = key is not None
         try:
             if len(self._pending) == 1 and operation == "cache.get" and not self._writing and len(data) < LONE_BYTES:
                 self._watch_silence()
@@ -254,7 +281,7 @@ class WebSocketLink:
 
     async def close(self) -> None:
         """Closes the connection. Pending requests fail with `NodeLost`."""
-        self._end("the client was closed")
+        self._end("the client was closed", is_orderly=not self._pending)
         assert self._closing is not None, "`_end` has started the close"
         await asyncio.wait({self._reading, self._closing})
 
@@ -269,8 +296,9 @@ class WebSocketLink:
 
     def _cancel(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
         """Cancels a request and passes its response to `undo`. `crossed` is that response, if it is already here."""
-        if self._large.pop(number, None) is not None:
+        if self._large.pop(number, None) or (undo is None and self._outgoing.pop(number, None)):
             self._pending.pop(number, None)
+            self._uncount(number)
             return
         answer: asyncio.Future[Answer] = self._loop.create_future()
         answer.add_done_callback(partial(call_undo, undo))
@@ -283,6 +311,14 @@ class WebSocketLink:
             self.send_control("$cancel", number)
             if undo is not None:
                 self.await_late(answer)
+            if self._counted.get(number):
+                self._abandoned.add(number)
+                self._check_abandoned()
+
+    def _check_abandoned(self) -> None:
+        # A slow node keeps its connection. It already has the write, so a reset would only harm the other requests.
+        if self._abandoned and self._socket.is_losing_packets():
+            self._end("the network loses the packets to the node")
 
     def await_late(self, end: asyncio.Future[Any]) -> None:
         self.late.add(end)
@@ -301,7 +337,7 @@ class WebSocketLink:
         if len(data) + 2 > self.frame_bytes_max:
             self._large[number] = data
         else:
-            self._outgoing.append(data)
+            self._outgoing[number] = data
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name=f"mufakat writes to {self.address}")
         self._watch_silence()
@@ -329,16 +365,13 @@ class WebSocketLink:
 
     def _take_frame(self) -> bytes:
         """Removes as many queued requests as fit in one frame, and returns that frame."""
-        size = 2
-        for count, data in enumerate(self._outgoing):
+        size, taken = 2, self._outgoing
+        for count, data in enumerate(taken.values()):
             size += len(data) + 1
             if size > self.frame_bytes_max and count:
-                break
-        else:
-            count = len(self._outgoing)
-        frame = b"[%b]" % b",".join(self._outgoing[:count])
-        del self._outgoing[:count]
-        return frame
+                return b"[%b]" % b",".join(map(taken.pop, [*islice(taken, count)]))
+        self._outgoing = {}
+        return b"[%b]" % b",".join(taken.values())
 
     async def _read(self) -> None:
         why = "the node closed the connection"
@@ -358,7 +391,17 @@ class WebSocketLink:
         finally:
             self._end(why)
 
+    def _uncount(self, number: int) -> None:
+        if self._counted.pop(number, False):
+            self._abandoned.discard(number)
+        if self._line.count:
+            self._admit()
+
+    def _admit(self) -> None:
+        self._line.wake(self._counted_max - len(self._counted))
+
     def _answer(self, number: int, status: int, body: dict[str, Any]) -> None:
+        self._uncount(number)
         asked = self._pending.pop(number, None)
         if asked is not None:
             if not asked[0].done():
@@ -382,11 +425,16 @@ class WebSocketLink:
             del self._events[number]
             events.on_end(Ended(Answer(status, body)))
 
-    def _end(self, why: str) -> None:
-        """Closes the connection, and fails all pending requests and subscriptions."""
+    def _end(self, why: str, *, is_orderly: bool = False) -> None:
+        """Ends the connection, and fails all pending requests and subscriptions."""
         if self._lost is not None:
             return
         self._lost = NodeLost(f"{self.address}: {why}")
+        self._outgoing.clear()
+        self._large.clear()
+        self._line.wake_all()
+        if not is_orderly:
+            self._socket.reset()
         # Closing also ends the reader task. The node has `CLOSE_SECONDS` to send its close frame.
         self._closing = asyncio.create_task(self._socket.close(), name=f"mufakat disconnects from {self.address}")
         if self._watch is not None:
@@ -410,7 +458,7 @@ class WebSocketLink:
 
     def _check_timeouts(self) -> None:
         # `_watch` stays set during the check. Otherwise, sending a `$cancel` would restart the measured silence.
-        if not self._pending and not self._events:
+        if not (self._pending or self._events or self._abandoned or self._line.count):
             self._watch = None
             return
         now_s = self._loop.time()
@@ -423,12 +471,19 @@ class WebSocketLink:
         if silent_s >= SILENT_SECONDS:
             self._end(f"the node has been silent for {silent_s:.0f} s")
             return
+        self._check_abandoned()
         for number in [number for number, (_, due_s, *_) in self._pending.items() if due_s <= now_s]:
             answer, _, undo, is_cancelled = self._pending.pop(number)
             if not answer.done():
                 answer.set_exception(NodeLost(f"{self.address} did not respond in time"))
                 if not is_cancelled:
                     self._cancel(number, undo)
+            if self._lost is not None:
+                break
+        if self._lost is not None:
+            return
+        # A call that was woken may have ended without using its room.
+        self._admit()
         if silent_s >= PING_SECONDS and self._writing is None:
             self._writing = asyncio.create_task(self._ping(), name=f"mufakat pings {self.address}")
         self._schedule_check()
@@ -486,6 +541,7 @@ async def open_websocket(
     """Connects to the node at `address`, such as `http://a:8000`.
 
     Args:
+        session: a result of `open_session`.
         node: the id of another node, to which the node at `address` forwards the connection.
         via: the id of an intermediate node. Needed if the node at `address` does not know the target `node`.
         on_lost: called when the connection is lost.
@@ -514,7 +570,8 @@ async def open_websocket(
                     raise NotRelayed(greeting)
                 if "cluster" not in greeting and not node:
                     greeting["cluster"] = await _cluster_in_health(session, address, headers)
-                return WebSocketLink(address, socket, greeting, parse_float, on_lost, on_health)
+                resetting = cast(ResettingWebSocket, socket)
+                return WebSocketLink(address, resetting, greeting, parse_float, on_lost, on_health)
             except BaseException:
                 await socket.close()
                 raise
