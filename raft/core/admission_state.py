@@ -58,6 +58,8 @@ class AdmissionState:
     empty_disks: dict[NodeId, str] = field(default_factory=dict)
     #: The identity that each leader reported while this node had no group.
     leader_group_ids: dict[tuple[NodeId, Term], str] = field(default_factory=dict)
+    #: The identity of the last leader that this node followed while it had no group.
+    followed_group_id: str = ""
     #: Only for data without an identity: the leader that a known disk of the group follows.
     vouched_leader: NodeId = NO_NODE
     #: Leader: the time at which each member last asked to replace its lost disk.

@@ -55,6 +55,9 @@ def prepare_to_follow(raft: Server, leader: NodeId, term: Term) -> bool:
     with the same index and term.
     """
     group_id = raft.admission.leader_group_ids.get((leader, term))
+    if group_id is not None and group_id != raft.admission.followed_group_id and not has_group(raft):
+        # An index means nothing in another group's log.
+        raft.admission.followed_group_id, raft.heard_commit_index, raft.refused_index = group_id, 0, 0
     if group_id is None or group_id == raft.configuration.group_id:
         return True
     if not is_draft(raft):

@@ -16,6 +16,7 @@ from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
+from ..core import founding
 from ..core.raft import RaftCore
 from ..core.ready import ReadState
 from ..core.types import NO_NODE, Index
@@ -51,6 +52,9 @@ class ReadIndexClient:
     def ask(self, core: RaftCore, now_ms: int) -> None:
         """Sends one ReadIndex request for all new and overdue reads, if a leader is known."""
         if not (self._new or self._is_overdue) or core.state.leader == NO_NODE:
+            return
+        if not (core.admission.group_id or founding.has_group(core)):
+            # This node may still join another group, in whose log the reply's index would mean nothing.
             return
         self._context += 1
         self._is_overdue = False

@@ -18,7 +18,7 @@ from mufakat_server.raft.messaging.peer_messages import REFUSED_NOT_LEADING, REF
 from mufakat_server.raft.node.driver import Driver
 from mufakat_server.raft.requests.proposals import PROPOSAL_OVERHEAD_BYTES, Proposal, Proposals
 from mufakat_server.raft.requests.read_index import ASK_AGAIN_MS, ReadIndexClient
-from tests.raft.core.replica import Replica, follower_of, win
+from tests.raft.core.replica import Replica, holding, win
 from tests.raft.node.forwarding_follower import Follower
 from tests.raft.node.group import ListMachine
 
@@ -331,7 +331,7 @@ async def test_deadline_keeps_only_its_own_forwarded_command_and_only_until_a_la
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
 async def test_retried_read_is_served_by_the_reply_to_either_request(order):
     """The first request may be lost or just slow. The second reply must leave no state behind."""
-    core = follower_of("b").core
+    core = holding(1).core
     reads = ReadIndexClient(lambda: 0, Random(1))
     future = asyncio.get_running_loop().create_future()
     reads.add(future, give_up_ms=10_000)

@@ -163,7 +163,7 @@ def push_small(backlog, count, *, at):
 
 
 @pytest.mark.parametrize("retained_bytes", [0, 10_000_000], ids=["by a snapshot", "by the log"])
-def test_a_node_that_joins_a_second_group_drops_the_late_payloads_of_the_first(retained_bytes):
+def test_a_node_that_joins_a_second_group_drops_the_indexes_and_late_payloads_of_the_first(retained_bytes):
     with backlog_of(COUNT, nodes=5) as backlog:
         world, added = backlog.world, {"add": {"id": "n5", "address": backlog.world.address("n5")}}
         split_into_two_groups(backlog, retained_bytes=retained_bytes)
@@ -187,11 +187,13 @@ def test_a_node_that_joins_a_second_group_drops_the_late_payloads_of_the_first(r
         world.until(lambda: backlog.on_disk("n5"), 20, "n5 has payloads on disk")
         assert bool(backlog.replica("n5").snapshotter.installed) == (not retained_bytes)
 
+        # The second group's log is shorter than the commit index and the read index of the first.
+        world.until(lambda: backlog.ask("/readyz", at="n5")["code"] == 200, 20, "n5 is ready")
+        assert backlog.replica("n5").core.heard_commit_index <= backlog.replica("n2").core.log.commit_index
+
         world.nodes["n1"].thaw()
         world.sleep(2)
         backlog.fill(COUNT // 2, at="n2", fields=lambda number: {"payload": twin_of(number)})
-        # n5 serves only when the second group has passed the commit index that the first one has reported.
-        push_small(backlog, 80, at="n2")
 
         assert backlog.drain(at="n5") == [*map(twin_of, range(COUNT))]
 
