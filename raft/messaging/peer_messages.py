@@ -99,12 +99,14 @@ class SnapshotChunkReply:
 #: The values of `MemberChange.action`.
 ADD = "add"
 REMOVE = "remove"
+#: Makes a member a learner without a data directory. This removes it and adds it again in one log entry.
+REPLACE = "replace"
 #: Records a member's address and the id of its data directory. The member cannot rejoin with another directory.
 BIND = "bind"
 
 
 class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A request to add or remove `member`, or to record the id of its data directory (see
+    """A request to add, remove or replace `member`, or to record the id of its data directory (see
     `raft.group.membership`)."""
 
     action: str
