@@ -5,11 +5,13 @@ An address is only a guess, and may lead to another node by now. So the caller m
 
 import asyncio
 import socket
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 
+from .hosts import ip_address
 from .system.runtime import settle
 from .telemetry.logs import SparseLog, get_logger
 from .threads import SYSTEM_THREADS
@@ -79,15 +81,12 @@ class Lookups:
     """Keeps the addresses of the host names in the settings and in the Raft configurations.
 
     Each name has at most one lookup at a time. A lookup outlives its caller, so even a slow answer is used.
-
-    Args:
-        look_up: asks the name server.
-        on_failure: called with the name after each failed lookup.
     """
 
-    def __init__(self, look_up: LookUp = look_up, on_failure: Callable[[str], None] = lambda host: None) -> None:
+    def __init__(self, look_up: LookUp = look_up) -> None:
         self._look_up = look_up
-        self._on_failure = on_failure
+        #: The number of failed lookups of each name.
+        self.failed: Counter[str] = Counter()
         self._names: dict[str, _Name] = {}
 
     async def kept(self, host: str) -> Sequence[str]:
@@ -108,6 +107,14 @@ class Lookups:
         if not lookup.done() and patience_s > 0:
             await asyncio.wait([lookup], timeout=patience_s)
         return name.found if lookup.done() and not name.error else await self.kept(host)
+
+    def has_moved(self, host: str, address: str) -> bool:
+        """Returns True if the newest answer for a name lacks `address`. Starts a lookup for a later call."""
+        if ip_address(host) is not None:
+            return False
+        name = self._name(host)
+        self._refresh(host, name)
+        return bool(name.found) and not name.error and address not in name.found
 
     def on_reached(self, host: str, address: str) -> None:
         """Records that the wanted node has responded at `address`. Later connections try that address first."""
@@ -146,7 +153,7 @@ class Lookups:
             found = await self._look_up(host)
         except OSError as error:
             name.error = error.strerror or str(error)
-            self._on_failure(host)
+            self.failed[host] += 1
             sparse_log.warning("cannot look up a host name", host, host=host, error=name.error, kept=name.addresses())
             return
         name.error = ""

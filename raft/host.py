@@ -133,10 +133,11 @@ class Host(Generic[StateMachineT]):
         """Lets the replicas take part in their groups. Returns before their first turn. Raises CannotListen."""
         peers, tasks = self._peers, self.tasks
         assert peers is not None, "call `open` first"
+        self._connections.push_async_callback(peers.lookups.close)
         await self._listen(peers)
         if self._nodes:
             self._monitor = self._create_monitor(peers)
-        join_client = JoinClient(peers.identity, peers.tls, peers.partition)
+        join_client = JoinClient(peers.identity, peers.lookups, peers.tls, peers.partition)
         self._connections.push_async_callback(join_client.close)
         peers.start()
         self._connections.push_async_callback(peers.close)
@@ -147,7 +148,7 @@ class Host(Generic[StateMachineT]):
                 on_start(node, tasks)
             tasks.start(f"availability of {name}", watch_availability(node))
         if self._settings.peers:
-            looking = detect_duplicate_id(peers.identity, peers.tls, self._on_duplicate_id)
+            looking = detect_duplicate_id(peers.identity, peers.lookups, peers.tls, self._on_duplicate_id)
             tasks.start("look for a duplicate node id", looking)
         tasks.start("keep the cluster's id", self.state.cluster.keep_learned())
 
@@ -189,9 +190,12 @@ class Host(Generic[StateMachineT]):
             silence_ms=max(SILENCE_MS, settings.election_timeout_max_ms),
             observers=link_observers(options.metrics),
             tls=None if options.tls is None else PeerTls(options.tls, settings.tls_optional),
+            lookups=state.lookups,
         )
         watch_links(options.metrics, lambda: {peer: link.connected for peer, link in peers.links.items()})
         options.metrics.mufakat_partitioned.watch(lambda: [((), peers.partition.is_active)])
+        failed = state.lookups.failed
+        options.metrics.mufakat_failed_lookups_total.watch(lambda: [((host,), failed[host]) for host in failed])
         state.partition, state.peer_refusals = peers.partition, peers.refusals
         return peers
 

@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from mufakat_server.common.lookups import Lookups
+
 from .admission.cluster_id import ClusterId
 from .core.types import NodeId
 from .health.verdict import Verdict
@@ -29,9 +31,11 @@ class HostState:
         self.verdict = Verdict(node_id)
         #: The clock for all dates. `HostEnvironment.wall_us` is only this machine's clock.
         self.wall_clock = WallClock(environment.wall_us, environment.steady_ms)
+        #: The addresses of the other nodes' host names.
+        self.lookups = Lookups(environment.look_up)
         #: Cuts this node off from its peers on request. None until the host is open.
         self.partition: Partition | None = None
-        #: Returns the peers that a wrong secret or TLS keeps disconnected, each with the reason.
+        #: Returns the peers that a wrong secret, TLS or address keeps disconnected, each with the reason.
         self.peer_refusals: Callable[[], dict[NodeId, str]] = dict
 
     @property

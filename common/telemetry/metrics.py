@@ -113,6 +113,7 @@ class Metrics:
     mufakat_peer_messages_dropped_total = CounterFamily(
         "Messages dropped because the peer was unreachable or too slow", "peer"
     )
+    mufakat_failed_lookups_total = CounterFamily("Failed lookups of a node's host name", "host")
 
     mufakat_build_info = GaugeFamily("Always 1; the label has the version of this node", "version")
     mufakat_node_info = GaugeFamily("Always 1; the label has the id of this node", "member")

@@ -16,18 +16,19 @@ This is how a dead leader is detected quickly.
 """
 
 import asyncio
-import socket
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import aiohttp
 from msgspec.structs import replace
 
-from mufakat_server.common.net.keepalive import probe_when_quiet, set_tcp_options
+from mufakat_server.common.lookups import Lookups
+from mufakat_server.common.net import outgoing
+from mufakat_server.common.net.keepalive import set_tcp_options
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import WireError
 
@@ -67,8 +68,9 @@ from .codec import (
     take_frame,
 )
 from .endpoint import Endpoint, PeerTls
-from .identity import CLUSTER_HEADER, PeerClaims, changing_headers, identity_frame
+from .identity import CLUSTER_HEADER, RECIPIENT_HEADER, PeerClaims, changing_headers, identity_frame
 from .partition import Partition
+from .recipient import OtherNode, PeerResponse, confirm_recipient, remote_address
 from .send_queue import LANE_MAX, SendQueue
 from .stream import BINARY, TEXT, Stream
 from .timeouts import PeerTimeouts
@@ -88,6 +90,8 @@ CHUNK_TIMEOUT_S = 30.0
 #: Backoff before reconnecting the stream. It doubles with each failure, up to the maximum.
 RECONNECT_MIN_S = 0.02
 RECONNECT_MAX_S = 0.5
+#: Interval between the lookups while the stream leads to a node with the peer's id, but with another disk.
+DOUBT_CHECK_S = 1.0
 #: Maximum number of unanswered AppendEntries whose send time is kept for latency metrics.
 TIMED_MAX = 1024
 
@@ -102,14 +106,6 @@ logger = get_logger("raft.transport")
 sparse_log = SparseLog(logger)
 
 
-class _Opened(aiohttp.ClientWebSocketResponse):
-    """An aiohttp WebSocket that exposes its transport, so that a `Stream` can take over the connection."""
-
-    def __init__(self, reader: Any, writer: Any, *others: Any, **options: Any) -> None:
-        super().__init__(reader, writer, *others, **options)
-        self.transport: asyncio.Transport = writer.transport
-
-
 class PeerLink:
     """This node's connection to one peer, shared by all groups.
 
@@ -121,6 +117,7 @@ class PeerLink:
         cluster: this node's cluster id.
         is_trusted: takes `(group, peer, response headers)`. Returns False if the peer's data directory is not the one
             that the group has recorded for it. Replies from a peer whose disk was replaced must not count.
+        is_bound_disk: takes the response headers. Returns False if any group has recorded another data directory.
     """
 
     def __init__(
@@ -131,6 +128,8 @@ class PeerLink:
         headers: Mapping[str, str],
         receivers: Mapping[str, RaftNode],
         is_trusted: Callable[[str, NodeId, Mapping[str, str]], bool],
+        is_bound_disk: _HeaderCheck = lambda _: True,
+        lookups: Lookups | None = None,
         group_ids: Callable[[], Mapping[str, str]] = dict,
         cluster: ClusterId | None = None,
         timeouts: PeerTimeouts | None = None,
@@ -147,11 +146,14 @@ class PeerLink:
         self._partition = partition or Partition(self._timeouts)
         self._arrivals = arrivals or Arrivals()
         self.url = url
-        self._headers = headers
+        self.host = self._endpoint.host
+        self._lookups = lookups or Lookups()
+        self._headers = {**headers, RECIPIENT_HEADER: peer}
         self._group_ids = group_ids
         self._cluster = cluster or ClusterId()
         self._receivers = receivers
         self._is_trusted = is_trusted
+        self._is_bound_disk = is_bound_disk
         self._observers = observers
         #: The messages that are queued for the stream.
         self.waiting = SendQueue()
@@ -180,7 +182,7 @@ class PeerLink:
 
     @property
     def refusal(self) -> str:
-        """The cause and the fix if the secret or TLS keeps the stream from opening, otherwise empty."""
+        """The cause and the fix if the secret, TLS or another node keeps the stream from opening, or empty."""
         return self._endpoint.refusal
 
     @property
@@ -193,19 +195,13 @@ class PeerLink:
         self._session = aiohttp.ClientSession(
             headers=self._headers,
             timeout=aiohttp.ClientTimeout(),
-            ws_response_class=_Opened,
+            response_class=PeerResponse,
+            ws_response_class=outgoing.OpenedWebSocket,
             middlewares=(self._partition.filter_request,),
-            # No DNS cache, because a peer can move to another IP address under the same name.
-            connector=aiohttp.TCPConnector(socket_factory=self._new_socket, ttl_dns_cache=0),
+            connector=outgoing.connector(self._lookups.kept, self._timeouts.probe),
         )
         self._task = asyncio.create_task(self._keep_connected(), name=f"stream to {self.peer}")
         self._task.add_done_callback(lambda task: self._on_task_done(task, on_failure))
-
-    def _new_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
-        """Creates a socket with TCP keepalive, so that a pending request fails if the peer loses power."""
-        made = socket.socket(*address[:3])
-        probe_when_quiet(made, self._timeouts.silence_ms)
-        return made
 
     async def close(self) -> None:
         tasks = [task for task in (self._task, *self._posts) if task is not None]
@@ -328,6 +324,7 @@ class PeerLink:
                 if self._is_of_other_cluster(response.headers):
                     return
                 if response.status != 200 or not self._is_trusted(group, self.peer, response.headers):
+                    _never_reuse(response)
                     return
                 reply = decode(body)
         except aiohttp.ClientConnectorError:
@@ -395,6 +392,7 @@ class PeerLink:
                 if self._is_of_other_cluster(response.headers):
                     raise ConnectionError(f"{self.peer} belongs to another cluster")
                 if response.status != 200 or not accepts(response.headers):
+                    _never_reuse(response)
                     raise ConnectionError(f"{self.peer} answered {response.status}")
                 return body
         except (aiohttp.ClientError, OSError) as error:
@@ -430,12 +428,16 @@ class PeerLink:
                 headers = self._current_headers()
                 async with asyncio.timeout(self._timeouts.factor * POST_TIMEOUT_S):
                     opened = await self._session.ws_connect(url, headers=headers, compress=0, **options)
+                    assert isinstance(opened, outgoing.OpenedWebSocket)
+                    await confirm_recipient(self._session, self._endpoint, opened)
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError):
                     if not self._is_of_other_cluster(error.headers or {}) and not refused:
                         logger.warning("peer refuses the stream", peer=self.peer, status=error.status)
                     refused = True
                 self._endpoint.note_failure(error)
+                if isinstance(error, OtherNode):
+                    self._endpoint.refusal = str(error)
                 if self.refusal:
                     sparse_log.warning("cannot connect to a peer", self.peer, peer=self.peer, problem=self.refusal)
                 self._report_lost()
@@ -444,6 +446,7 @@ class PeerLink:
                 is_reached = isinstance(error, aiohttp.WSServerHandshakeError) and error.status != 400
                 if not is_reached and self._endpoint.maybe_toggle_tls():
                     continue
+                self._lookups.on_not_reached(self.host)
                 self._retry.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(pause_s):
@@ -451,11 +454,10 @@ class PeerLink:
                 pause_s = min(2 * pause_s, RECONNECT_MAX_S)
                 continue
             pause_s, refused, self._endpoint.refusal = RECONNECT_MIN_S, False, ""
-            assert isinstance(opened, _Opened)
             await self._use(opened)
             self._report_lost()
 
-    async def _use(self, opened: _Opened) -> None:
+    async def _use(self, opened: outgoing.OpenedWebSocket) -> None:
         """Sends messages on this stream until it breaks."""
         connection = opened.transport.get_extra_info("socket")
         if connection is not None:
@@ -467,14 +469,33 @@ class PeerLink:
         try:
             with self._timeouts.watching(connection), self._partition.watching(stream):
                 self._on_connected()
+                await self._follow_name(stream, remote_address(opened.transport), opened.headers)
                 error = await stream.ended
             if error is not None:
                 sparse_log.info("stream broke", self.peer, peer=self.peer, error=str(error))
+        except asyncio.CancelledError:
+            # The last messages of a node that stops may hand over its leadership.
+            outgoing.set_discarding(connection, is_on=False)
+            raise
         finally:
             self._stream = None
             self._drop_waiting()
             stream.close()
             await opened.close()
+
+    async def _follow_name(self, stream: Stream, address: str, headers: Mapping[str, str]) -> None:
+        """Keeps the address of a new stream once its node has the recorded disk.
+
+        A node with another disk is the peer after a loss of its data, or an empty node of another cluster with the
+        same id and secret. Only the name tells them apart, so the stream ends if the name moves.
+        """
+        while not self._is_bound_disk(headers):
+            await asyncio.wait([stream.ended], timeout=DOUBT_CHECK_S)
+            if stream.ended.done() or self._lookups.has_moved(self.host, address):
+                self._lookups.on_not_reached(self.host)
+                stream.abort()
+                return
+        self._lookups.on_reached(self.host, address)
 
     def _on_unexpected(self, kind: int, data: bytearray) -> bool:
         """Logs a message that arrived on the outgoing stream, where the peer should send nothing."""
@@ -492,3 +513,9 @@ class PeerLink:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             on_failure(error)
+
+
+def _never_reuse(response: aiohttp.ClientResponse) -> None:
+    """Closes the connection of a response that does not count. The next request may find the right node."""
+    assert isinstance(response, PeerResponse)
+    response.abort()

@@ -10,14 +10,16 @@ from collections.abc import Callable
 import aiohttp
 from aiohttp import web
 
+from mufakat_server.common.lookups import Lookups
+from mufakat_server.common.net import outgoing
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 
 from .endpoint import Endpoint, PeerTls
 from .identity import NODE_HEADER, Identity
 from .peers import ASK_TIMEOUT_S, peer_url
+from .recipient import NAMESAKE_PATH
 from .timeouts import CONNECT_TIMEOUT_S
 
-PATH = "/raft/namesake"
 #: Identifies a process. It differs between two nodes even if one data directory is a copy of the other.
 BOOT_HEADER = "X-Mufakat-Boot"
 #: Interval between attempts. Most nodes reach themselves at once and stop. A node that cannot reach its own
@@ -27,14 +29,16 @@ ASK_SECONDS = 10.0
 log = SparseLog(get_logger("raft.transport"))
 
 
-async def detect_duplicate_id(identity: Identity, tls: PeerTls | None, report: Callable[[str], None]) -> None:
+async def detect_duplicate_id(
+    identity: Identity, lookups: Lookups, tls: PeerTls | None, report: Callable[[str], None]
+) -> None:
     """Polls this node's configured address until this process itself responds. If another node responds, calls
     `report` with an error message. Once this process responds, calls `report("")` to clear the error."""
     endpoint = Endpoint(identity.node, peer_url(identity.address, identity.peer_port_offset), tls)
     headers = {**identity.request_headers(), BOOT_HEADER: identity.boot}
     timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S)
     # Use a new connection for each attempt, because a reused connection would keep reaching the same wrong node.
-    connector = aiohttp.TCPConnector(force_close=True, ttl_dns_cache=0)
+    connector = outgoing.connector(lookups.current, force_close=True)
     async with aiohttp.ClientSession(headers=headers, timeout=timeout, connector=connector) as session:
         while not await _reaches_itself(session, endpoint, identity, report):  # noqa: ASYNC110 - no event tells of it
             await asyncio.sleep(ASK_SECONDS)
@@ -44,7 +48,7 @@ async def _reaches_itself(
     session: aiohttp.ClientSession, endpoint: Endpoint, identity: Identity, report: Callable[[str], None]
 ) -> bool:
     try:
-        async with session.get(f"{endpoint.url}{PATH}", **endpoint.options) as answer:
+        async with session.get(f"{endpoint.url}{NAMESAKE_PATH}", **endpoint.options) as answer:
             # Another node responds with 409, or with 404 if it runs an earlier release that lacks this route.
             if answer.status in (404, 409):
                 log.error(

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from yarl import URL
+
 from mufakat_server.common.net.peer_refusals import MIXED_TLS, refusal_of
 from mufakat_server.common.net.tls import Tls, names_of
 
@@ -43,6 +45,11 @@ class Endpoint:
     @property
     def url(self) -> str:
         return self._url.replace("http:", "https:", 1) if self._is_encrypted else self._url
+
+    @property
+    def host(self) -> str:
+        """The host in the form in which aiohttp passes it to a resolver."""
+        return URL(self._url).raw_host or ""
 
     @property
     def options(self) -> dict[str, Any]:

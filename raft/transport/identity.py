@@ -2,6 +2,7 @@
 
     Authorization           Bearer <cluster secret>
     X-Mufakat-Node          the node id
+    X-Mufakat-To            the id of the node that a request is for (`raft.transport.recipient`)
     X-Mufakat-Address       the node's host:port for clients, so that a peer that does not know the node can reply
     X-Mufakat-Incarnations  <group>=<id>,...: for each Raft group, the random id of its data directory (*incarnation*)
     X-Mufakat-Lives         <group>=<id>,...: for each Raft group, the id of its log (*group identity*).
@@ -30,6 +31,7 @@ from ..state_machine import FIRST_VERSION
 
 AUTHORIZATION_HEADER = "Authorization"
 NODE_HEADER = "X-Mufakat-Node"
+RECIPIENT_HEADER = "X-Mufakat-To"
 ADDRESS_HEADER = "X-Mufakat-Address"
 INCARNATIONS_HEADER = "X-Mufakat-Incarnations"
 GROUP_IDS_HEADER = "X-Mufakat-Lives"

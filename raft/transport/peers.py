@@ -17,11 +17,13 @@ from functools import partial
 import aiohttp
 from msgspec.structs import replace
 
+from mufakat_server.common.lookups import Lookups
+from mufakat_server.common.net import outgoing
 from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.wire import WireError
 
 from ..admission import trust
-from ..admission.messages import EMPTY, OTHER_CLUSTER, JoinReply, JoinRequest
+from ..admission.messages import OTHER_CLUSTER, JoinReply, JoinRequest
 from ..core.types import Configuration, NodeId
 from ..events import CONFIGURATION_TOPIC, TIMEOUTS_TOPIC
 from ..messaging.peer_messages import (
@@ -41,8 +43,9 @@ from .arrivals import Arrivals
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
 from .endpoint import Endpoint, PeerTls
-from .identity import CLUSTER_HEADER, INVITES_HEADER, NODE_HEADER, Identity, PeerClaims, changing_headers
+from .identity import CLUSTER_HEADER, INVITES_HEADER, RECIPIENT_HEADER, Identity, PeerClaims, changing_headers
 from .partition import Partition
+from .recipient import PeerResponse
 from .stream import SILENCE_MS
 from .timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
 
@@ -71,6 +74,7 @@ class Peers:
         silence_ms: int = SILENCE_MS,
         observers: Observers = UNOBSERVED,
         tls: PeerTls | None = None,
+        lookups: Lookups | None = None,
     ) -> None:
         """Args:
         nodes: this node's replicas by group. The mapping may be filled until `start` is called.
@@ -85,6 +89,7 @@ class Peers:
         self.partition = Partition(self.timeouts)
         self.arrivals = Arrivals()
         self.tls = tls
+        self.lookups = lookups or Lookups()
         self.links: dict[NodeId, PeerLink] = {}
         #: Called with each report of a peer (`raft.health`).
         self.report_listeners: list[Callable[[NodeId, bytes], None]] = []
@@ -97,6 +102,8 @@ class Peers:
         self._streams: dict[NodeId, list[PeerClaims]] = {}
         #: By peer: the address that it reported when it last opened a stream.
         self._named: dict[NodeId, str] = {}
+        #: By peer: the IP address from which it last opened a stream.
+        self._sources: dict[NodeId, str] = {}
         #: The peers whose release is new enough to send group identities: the ids of the groups' logs.
         self._sends_group_ids: set[NodeId] = set()
         self._closing: set[asyncio.Task[None]] = set()
@@ -131,6 +138,8 @@ class Peers:
                 receivers=self.nodes,
                 observers=self._observers,
                 is_trusted=self._is_trusted,
+                is_bound_disk=partial(self._is_bound_disk, peer),
+                lookups=self.lookups,
                 timeouts=self.timeouts,
                 partition=self.partition,
                 arrivals=self.arrivals,
@@ -151,14 +160,18 @@ class Peers:
             self.sync()
 
     def _close_link(self, peer: NodeId) -> None:
-        task = asyncio.create_task(self.links.pop(peer).close(), name=f"close the link to {peer}")
+        link = self.links.pop(peer)
+        self.lookups.set_source(link.host, peer, "")
+        task = asyncio.create_task(link.close(), name=f"close the link to {peer}")
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
 
-    def stream_opened(self, peer: NodeId, claims: PeerClaims, address: str, *, sends_group_ids: bool) -> None:
+    def stream_opened(
+        self, peer: NodeId, claims: PeerClaims, address: str, *, source: str, sends_group_ids: bool
+    ) -> None:
         """Registers an incoming stream from `peer`, with the identity and the address that the peer sent."""
         self._streams.setdefault(peer, []).append(claims)
-        self._named[peer] = address
+        self._named[peer], self._sources[peer] = address, source
         (self._sends_group_ids.add if sends_group_ids else self._sends_group_ids.discard)(peer)
         if peer not in self.links:
             self.sync()
@@ -203,7 +216,9 @@ class Peers:
         link = self.links.get(peer)
         if link is not None:
             link.supports_time = self.knows_group_ids(peer)
-            link.on_peer_streams(len(self._streams.get(peer, ())))
+            count = len(self._streams.get(peer, ()))
+            self.lookups.set_source(link.host, peer, self._sources[peer] if count else "")
+            link.on_peer_streams(count)
 
     async def close(self) -> None:
         self._started = False
@@ -227,6 +242,14 @@ class Peers:
                 # Skip the member, because it has not reported its address yet.
                 continue
         return found
+
+    def _is_bound_disk(self, peer: NodeId, headers: Mapping[str, str]) -> bool:
+        """Returns False if the response names a data directory to which a group has not bound the peer's id."""
+        claims = PeerClaims(headers)
+        pairs = [
+            (claims.of(name)[0], node.core.configuration.incarnation_of(peer)) for name, node in self.nodes.items()
+        ]
+        return all(claimed == bound for claimed, bound in pairs if claimed and bound)
 
     def _is_trusted(self, group: str, peer: NodeId, headers: Mapping[str, str]) -> bool:
         node = self.nodes.get(group)
@@ -288,13 +311,16 @@ class HttpTransport:
 class JoinClient:
     """Sends join requests, also to nodes to which this node has no link. The caller must call `close`."""
 
-    def __init__(self, identity: Identity, tls: PeerTls | None = None, partition: Partition | None = None) -> None:
+    def __init__(
+        self, identity: Identity, lookups: Lookups, tls: PeerTls | None = None, partition: Partition | None = None
+    ) -> None:
         self._identity = identity
         self._tls = tls
         self._session = aiohttp.ClientSession(
             headers=identity.request_headers(),
             timeout=aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
-            connector=aiohttp.TCPConnector(ttl_dns_cache=0),
+            connector=outgoing.connector(lookups.current),
+            response_class=PeerResponse,
             middlewares=() if partition is None else (partition.filter_request,),
         )
 
@@ -313,6 +339,7 @@ class JoinClient:
     async def _ask(self, group: str, endpoint: Endpoint, address: str, data: bytes) -> JoinReply | None:
         url = f"{endpoint.url}/raft/{group}/admission"
         headers = changing_headers(self._identity.group_ids(), self._identity.cluster.id)
+        headers[RECIPIENT_HEADER] = endpoint.peer
         try:
             async with self._session.post(url, data=data, headers=headers, **endpoint.options) as response:
                 body = await response.read()
@@ -321,10 +348,7 @@ class JoinClient:
                 if response.status != 200:
                     return None
                 incarnation, invites = PeerClaims(response.headers).of(group)[0], INVITES_HEADER in response.headers
-                reply = replace(decode_admission_reply(body), incarnation=incarnation, invites=invites)
-                # An outdated name may lead to another node, which cannot tell that the wanted node is empty.
-                is_other = response.headers.get(NODE_HEADER, endpoint.peer) != endpoint.peer
-                return None if is_other and reply.verdict == EMPTY else reply
+                return replace(decode_admission_reply(body), incarnation=incarnation, invites=invites)
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError, WireError):
             return None
 

@@ -13,8 +13,9 @@
                                          sender's group identities (the unique id of each of its Raft groups)
 
 A request without the cluster secret gets 401 and no other information. A sender gets 403 if it belongs to another
-cluster, or if no group of this node accepts its requests (`raft.admission.trust`). Error responses are JSON, as
-on the client port, because a user may have confused the two ports.
+cluster, or if no group of this node accepts its requests (`raft.admission.trust`). A request for another node gets
+421 (`raft.transport.recipient`). Error responses are JSON, as on the client port, because a user may have confused
+the two ports.
 """
 
 import asyncio
@@ -72,9 +73,11 @@ from .identity import (
     GROUP_IDS_HEADER,
     INVITES_HEADER,
     NODE_HEADER,
+    RECIPIENT_HEADER,
     PeerClaims,
 )
 from .peers import REPORTS, Peers
+from .recipient import NAMESAKE_PATH, remote_address
 from .stream import TEXT, Stream
 
 #: Maximum time that a POST waits for the reply of the Raft algorithm, which may need a disk write.
@@ -87,9 +90,12 @@ _REASONS = {
     404: "no_such_route",
     405: "method_not_allowed",
     413: "too_large",
+    421: "forbidden",
     503: "not_ready",
     504: "outcome_unknown",
 }
+#: After these errors, the sender must connect again, because its peer may be at another address.
+_STRANGERS = (401, 403, 421)
 _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "request_vote": RequestVote,
     "append_entries": AppendEntries,
@@ -113,13 +119,15 @@ class PeerListener:
         self._authorizations = [f"Bearer {secret}".encode() for secret in secrets]
         #: The `(group, peer, group identity)` mismatches that were already logged.
         self._logged_mismatches: set[tuple[str, NodeId, str]] = set()
+        #: The peers whose last stream was for another node. Their next handshake is refused, so that they pause.
+        self._misdirected: set[NodeId] = set()
         #: Number of rejected requests and messages: wrong secret, malformed data, sender is not a member.
         self.refused = 0
 
     def application(self) -> web.Application:
         app = web.Application(client_max_size=MESSAGE_BYTES_MAX, middlewares=[_refuse_in_json, self._filter])
         app.router.add_get("/raft/stream", self.stream)
-        app.router.add_get(duplicate_id.PATH, self.check_duplicate_id)
+        app.router.add_get(NAMESAKE_PATH, self.check_duplicate_id)
         app.router.add_post("/raft/{group}/install_snapshot", self.install_snapshot)
         app.router.add_post("/raft/{group}/payloads", self.serve_payloads)
         app.router.add_post("/raft/{group}/members", self.change_members)
@@ -218,7 +226,11 @@ class PeerListener:
         peer, claims = self._authenticate(request)
         if not any([self._may_stream(node, peer, claims) for node in self._nodes.values()]):
             raise self._refusal(peer)
+        if peer in self._misdirected and RECIPIENT_HEADER not in request.headers:
+            self._misdirected.remove(peer)
+            raise self._misdirection()
         opened = web.WebSocketResponse(compress=False)
+        opened.headers.update(self._peers.identity.answer_headers())
         await opened.prepare(request)
         transport = request.transport
         assert transport is not None, "the handshake has just succeeded"
@@ -226,7 +238,9 @@ class PeerListener:
         stream = Stream(transport, partial(self._on_message, peer, claims), on_partial=on_partial)
         sends_group_ids = GROUP_IDS_HEADER in request.headers
         address = request.headers.get(ADDRESS_HEADER, "")
-        self._peers.stream_opened(peer, claims, address, sends_group_ids=sends_group_ids)
+        self._peers.stream_opened(
+            peer, claims, address, source=remote_address(transport), sends_group_ids=sends_group_ids
+        )
         try:
             connection = transport.get_extra_info("socket")
             with self._peers.timeouts.watching(connection), self._peers.partition.watching(stream):
@@ -251,9 +265,15 @@ class PeerListener:
             self.refused += 1
             sparse_log.warning("unreadable frame", peer, peer=peer, error=str(error))
             return True
-        link = self._peers.links.get(peer)
+        link, own_id = self._peers.links.get(peer), self._peers.identity.node
         for group, message in messages:
+            if message.to != own_id:
+                self.refused += 1
+                self._misdirected.add(peer)
+                return False
             if group == REPORTS and type(message) is Beacon:
+                if self._is_foreign(peer, claims):
+                    return False
                 for listener in self._peers.report_listeners:
                     listener(peer, message.body)
                 continue
@@ -264,6 +284,8 @@ class PeerListener:
             accepted, counts = claims.verdicts(node, peer)
             if not (counts if isinstance(message, _REPLIES) else accepted or self._accepts(node, peer, claims)):
                 self.refused += 1
+                if self._is_foreign(peer, claims):
+                    return False
                 continue
             if not counts and type(message) is ReadIndex:
                 # This request confirms the leader, like a reply.
@@ -280,6 +302,13 @@ class PeerListener:
                 self._maybe_learn_cluster(node, peer, claims)
         return True
 
+    def _is_foreign(self, peer: NodeId, claims: PeerClaims) -> bool:
+        """Returns True if the peer shares no group with this node. Its handshake passed if this node was empty."""
+        return all(
+            trust.is_foreign(node.core, peer, *claims.of(group)) and not self._may_stream(node, peer, claims)
+            for group, node in self._nodes.items()
+        )
+
     def _accepting_node(self, request: web.Request) -> tuple[RaftNode, PeerClaims]:
         """Returns the replica that the URL names, and the sender's claims. Raises an HTTP error to reject it."""
         peer, claims = self._authenticate(request)
@@ -293,6 +322,7 @@ class PeerListener:
 
     def _check_sender(self, node: RaftNode, claims: PeerClaims, message: Message) -> None:
         """Checks the sender again, because this node may have got its group while it read the request's body."""
+        self._check_recipient(message.to)
         if not self._accepts(node, message.sender, claims):
             raise self._refusal(message.sender)
         trust.meet(node.core, message.sender, *claims.of(node.group), message)
@@ -314,7 +344,7 @@ class PeerListener:
         return node
 
     def _authenticate(self, request: web.Request) -> tuple[NodeId, PeerClaims]:
-        """Checks the cluster secret, the TLS certificate and the cluster id. Returns the sender's identity."""
+        """Checks the cluster secret, the TLS certificate, the cluster id and the recipient. Returns the sender."""
         given = request.headers.get(AUTHORIZATION_HEADER, "").encode("utf-8", "surrogateescape")
         if not any(hmac.compare_digest(given, each) for each in self._authorizations):
             self.refused += 1
@@ -332,7 +362,19 @@ class PeerListener:
                 "MUFAKAT_CLUSTER_ID on the misconfigured node",
                 headers={CLUSTER_HEADER: self._cluster.id},
             )
+        self._check_recipient(request.headers.get(RECIPIENT_HEADER, self._peers.identity.node))
         return peer, claims
+
+    def _check_recipient(self, recipient: NodeId) -> None:
+        if recipient != self._peers.identity.node:
+            raise self._misdirection()
+
+    def _misdirection(self) -> web.HTTPException:
+        self.refused += 1
+        own_id = self._peers.identity.node
+        return web.HTTPMisdirectedRequest(
+            text=f"this is {own_id!r}, not the wanted node", headers={NODE_HEADER: own_id}
+        )
 
     def _is_of_other_cluster(self, peer: NodeId, claims: PeerClaims) -> bool:
         if not self._cluster.is_other(claims.cluster):
@@ -381,6 +423,9 @@ async def _refuse_in_json(request: web.Request, handler: _Handler) -> web.Stream
     except web.HTTPException as error:
         reason = _REASONS.get(error.status, "bad_request")
         response = error_response(ApiError(error.status, reason, error.text or error.reason))
-        if CLUSTER_HEADER in error.headers:
-            response.headers[CLUSTER_HEADER] = error.headers[CLUSTER_HEADER]
+        for name in (CLUSTER_HEADER, NODE_HEADER):
+            if name in error.headers:
+                response.headers[name] = error.headers[name]
+        if error.status in _STRANGERS:
+            response.force_close()
         return response

@@ -9,7 +9,7 @@ from typing import Any
 
 import aiohttp
 
-from mufakat_server.common.net.keepalive import break_on_silence
+from mufakat_server.common.net.keepalive import break_on_silence, probe_when_quiet
 
 from .stream import SILENCE_MS
 
@@ -34,6 +34,10 @@ class PeerTimeouts:
 
     def for_request(self, quiet_s: float) -> aiohttp.ClientTimeout:
         return aiohttp.ClientTimeout(total=self.factor * quiet_s, connect=self.factor * CONNECT_TIMEOUT_S)
+
+    def probe(self, connection: Any) -> None:
+        """Turns on TCP keepalive, so that a pending request fails if the peer loses power."""
+        probe_when_quiet(connection, self.silence_ms)
 
     @contextmanager
     def watching(self, connection: Any) -> Iterator[None]:

@@ -46,7 +46,7 @@ def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_
     app.router.add_routes(routes_of(table.served_by(settings.groups), context))
     app.router.add_routes([*pages.routes(settings), openapi.route(table, settings.groups)])
     app.router.register_resource(sqs.SqsResource(context, guard))
-    relaying = Relaying(relays_max, settings, context.encryption.clients)
+    relaying = Relaying(relays_max, context, context.encryption.clients)
     app.router.add_routes(RequestRelay(relaying, settings).routes(table))
     streams = app[STREAMS] = Streams(context, table, relaying)
     app.router.add_get(STREAM_PATH, streams.serve, allow_head=False)

@@ -68,14 +68,11 @@ async def test_an_answer_that_comes_after_its_caller_has_left_is_used(names, loo
     assert list(await lookups.kept("a")) == [A]
 
 
-async def test_an_unknown_name_is_an_error_and_is_counted(names):
-    failed: list[str] = []
-    lookups = Lookups(names.look_up, failed.append)
-
+async def test_an_unknown_name_is_an_error_and_is_counted(lookups):
     with pytest.raises(OSError, match="not known"):
         await lookups.kept("b")
 
-    assert failed == ["b"]
+    assert lookups.failed == {"b": 1}
 
 
 async def test_many_connections_cause_one_lookup(names, lookups, monkeypatch):

@@ -8,9 +8,10 @@ client disconnects, the relay disconnects too, and the target node cancels the o
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
+from typing import Any
 
 import aiohttp
 from aiohttp import hdrs, web
@@ -39,6 +40,8 @@ _RESPONSE_HEADERS = (
 )  # fmt: skip
 _CONNECTION_ERRORS = (aiohttp.ClientError, TimeoutError, OSError)
 
+_Status = Coroutine[Any, Any, int | None]
+
 
 class RequestRelay:
     """Serves the `/relay/` routes of the groups that this node does not host."""
@@ -56,11 +59,11 @@ class RequestRelay:
 
     async def _serve(self, group: str, request: web.Request) -> web.StreamResponse:
         with self._relaying.counted(group):
-            # No timeout, because a request may wait for an hour, and a watch never ends.
-            async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout()) as session:
-                origin = await self._find(session, group)
+            async with self._relaying.session() as session:
+                status_of = partial(self._status, session, request, group)
+                origin = await self._find(status_of, group)
                 try:
-                    async with self._probing(session, origin):
+                    async with self._probing(partial(status_of, origin)):
                         return await self._forward(session, origin, request)
                 except _CONNECTION_ERRORS as error:
                     if request.writer.output_size:
@@ -68,11 +71,11 @@ class RequestRelay:
                         request.protocol.force_close()
                     raise _lost(group, request) from error
 
-    async def _find(self, session: aiohttp.ClientSession, group: str) -> str:
+    async def _find(self, status_of: Callable[[str], _Status], group: str) -> str:
         """Returns the origin of the group's first node that responds. Prefers a node that is ready."""
         addresses = self._site.get(group, ())
         origins = [f"{scheme}://{address}" for address in addresses for scheme in self._relaying.schemes]
-        checks = {asyncio.create_task(self._status(session, each), name="check a node"): each for each in origins}
+        checks = {asyncio.create_task(status_of(each), name="check a node"): each for each in origins}
         pending, unready = set(checks), ""
         try:
             while pending:
@@ -92,24 +95,27 @@ class RequestRelay:
         remedy = "check that the nodes are running" if addresses else "add it there, or connect to the group directly"
         raise refused("unreachable", f"This node cannot reach a node of `{group}` {tried}; {remedy}.")
 
-    async def _status(self, session: aiohttp.ClientSession, origin: str) -> int | None:
-        """Returns the status of the node's `/readyz`, or None if the node does not respond."""
+    async def _status(
+        self, session: aiohttp.ClientSession, request: web.Request, group: str, origin: str
+    ) -> int | None:
+        """Returns the status of `/readyz`, or None if no node of the group responds at `origin`."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
-                return await self._relaying.check_node(session, origin)
+                await self._relaying.check_node(session, origin, request, group=group)
+                return (await self._relaying.ask(session, f"{origin}/readyz"))[0]
         except _CONNECTION_ERRORS:
             return None
 
     @asynccontextmanager
-    async def _probing(self, session: aiohttp.ClientSession, origin: str) -> AsyncIterator[None]:
+    async def _probing(self, status: Callable[[], _Status]) -> AsyncIterator[None]:
         async with asyncio.timeout(None) as timeout:
-            probing = asyncio.create_task(self._probe(session, origin, timeout), name="probe a node")
+            probing = asyncio.create_task(self._probe(status, timeout), name="probe a node")
             try:
                 yield
             finally:
                 probing.cancel()
 
-    async def _probe(self, session: aiohttp.ClientSession, origin: str, timeout: asyncio.Timeout) -> None:
+    async def _probe(self, status: Callable[[], _Status], timeout: asyncio.Timeout) -> None:
         """Makes `timeout` expire when the target node stops responding, or when this node shuts down."""
         failures, leaving = 0, self._relaying.leaving
         while failures < FAILED_PROBES_MAX and not leaving.is_set():
@@ -117,7 +123,7 @@ class RequestRelay:
                 async with asyncio.timeout(PROBE_SECONDS):
                     await leaving.wait()
             except TimeoutError:
-                failures = 0 if await self._status(session, origin) else failures + 1
+                failures = 0 if await status() else failures + 1
         timeout.reschedule(0)
 
     async def _forward(self, session: aiohttp.ClientSession, origin: str, request: web.Request) -> web.StreamResponse:

@@ -8,6 +8,7 @@ import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
+from mufakat_server.common.lookups import Lookups
 from mufakat_server.raft.admission.cluster_id import ClusterId
 from mufakat_server.raft.admission.messages import OTHER_CLUSTER, JoinRequest
 from mufakat_server.raft.core.messages import AppendEntries, RequestVote
@@ -125,7 +126,7 @@ async def test_admission_request_to_another_cluster_reports_the_mismatch(cluster
     monkeypatch.setattr(peers_module, "peer_url", lambda *_: f"http://127.0.0.1:{client.port}")
     verdicts = []
     for ours in ("c-1", "", "c-2"):
-        asker = JoinClient(Identity("b", "b:1", SECRET, {"lock": "b1"}, cluster=ClusterId(ours)))
+        asker = JoinClient(Identity("b", "b:1", SECRET, {"lock": "b1"}, cluster=ClusterId(ours)), Lookups())
         reply = await asker.ask("lock", "a", "h:1", REQUEST)
         await asker.close()
         verdicts.append(reply.verdict if reply else None)

@@ -8,6 +8,7 @@ import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
+from mufakat_server.common.lookups import Lookups
 from mufakat_server.common.net.tls import Tls
 from mufakat_server.common.settings.config import PEER_PORT_OFFSET
 from mufakat_server.common.settings.loading import load_settings
@@ -48,7 +49,7 @@ def at(port: int, identity: Identity, **changed: Any) -> Identity:
 async def logged_by_looking(identity: Identity) -> list[str]:
     """Runs the check for a duplicate id until it logs the conflict, and returns the logged events."""
     with capture_logs() as logged:
-        looking = asyncio.create_task(detect_duplicate_id(identity, None, print))
+        looking = asyncio.create_task(detect_duplicate_id(identity, Lookups(), None, print))
         await eventually(lambda: THERE in [line["event"] for line in logged])
         looking.cancel()
     return [line["event"] for line in logged]
@@ -58,7 +59,7 @@ async def test_node_that_reaches_itself_logs_nothing_and_stops_checking():
     app, identity = node_a()
     async with serving(app) as client:
         with capture_logs() as logged:
-            await detect_duplicate_id(at(client.port, identity), None, print)
+            await detect_duplicate_id(at(client.port, identity), Lookups(), None, print)
 
     assert logged == []
 
@@ -100,4 +101,4 @@ async def test_node_recognizes_itself_over_tls(tmp_path):
     app, identity = node_a()
     tls = Tls(Authority(tmp_path).issue("a"), mutual_name="a")
     async with serving_tls(app, tls) as port:
-        await detect_duplicate_id(at(port, identity), PeerTls(tls), print)
+        await detect_duplicate_id(at(port, identity), Lookups(), PeerTls(tls), print)

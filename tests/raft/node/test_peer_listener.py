@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import aiohttp
 import pytest
-from aiohttp import hdrs, web
+from aiohttp import WSMsgType, hdrs, web
 from aiohttp.test_utils import TestClient, make_mocked_request
 from structlog.testing import capture_logs
 
@@ -208,12 +208,12 @@ async def test_stream_can_update_the_group_identity_of_its_sender(node, client):
     questions = [RequestVote("b", "a", 4, sequence, 9, 3) for sequence in (1, 2)]
     headers = headers_of("b", "b1", ANY_GROUP_ID)
     async with client.ws_connect("/raft/stream", headers=headers) as stream:
-        for said, question in zip((THEIRS, OURS), questions, strict=True):
+        for said, question in zip((OURS, THEIRS), questions, strict=True):
             await stream.send_str(f"lock={said}")
             await stream.send_bytes(encode_frame([("lock", question)]))
-        await eventually(lambda: node.received)
+        assert (await stream.receive(timeout=5)).type is WSMsgType.CLOSE
 
-    assert node.received == questions[1:]
+    assert node.received == questions[:1]
 
 
 async def test_reply_carries_the_current_incarnation_and_group_identity(node, client):

@@ -9,8 +9,8 @@ from aiohttp import web
 
 from mufakat_server.common.net.keepalive import break_on_silence, unacknowledged_bytes
 from mufakat_server.raft.core.messages import AppendEntries
-from mufakat_server.raft.transport import client, timeouts
 from mufakat_server.raft.transport import stream as stream_module
+from mufakat_server.raft.transport import timeouts
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS
 from tests.helpers import eventually, serving
@@ -56,8 +56,8 @@ async def test_stream_is_closed_if_pings_get_no_reply(monkeypatch):
     """Pings detect a silent peer on every operating system."""
     monkeypatch.setattr(stream_module, "PING_SECONDS", 0.2)
     watched = set()
-    for module, name in ((client, "probe_when_quiet"), (timeouts, "break_on_silence")):
-        monkeypatch.setattr(module, name, lambda connection, silence_ms, name=name: watched.add((name, silence_ms)))
+    for name in ("probe_when_quiet", "break_on_silence"):
+        monkeypatch.setattr(timeouts, name, lambda connection, silence_ms, name=name: watched.add((name, silence_ms)))
     group, peer = Receiver(), DeafPeer()
     async with serving(peer.app) as listener, linked(listener.port, group) as link:
         beating = asyncio.create_task(beat(link))

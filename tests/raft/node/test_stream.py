@@ -1,7 +1,6 @@
 """Tests the WebSocket frames of the peer stream (raft/transport/stream.py), with aiohttp at the other end."""
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -10,23 +9,20 @@ import pytest
 import uvloop
 from aiohttp import ClientSession, WSMsgType, web
 
+from mufakat_server.common.net.outgoing import OpenedWebSocket
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 from mufakat_server.raft.admission.group_identity import ANY_GROUP_ID, given_group_id
-from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.messaging.peer_messages import Forward
-from mufakat_server.raft.transport import client as client_module
 from mufakat_server.raft.transport.client import BACKLOG_BYTES_MAX, HEARTBEATS_MAX, PeerLink
 from mufakat_server.raft.transport.codec import decode_frame
-from mufakat_server.raft.transport.identity import Identity
 from mufakat_server.raft.transport.partition import Partition
-from mufakat_server.raft.transport.peers import JoinClient
 from mufakat_server.raft.transport.send_queue import FORWARDED_BYTES_MAX, LANE_BYTES_MAX
 from mufakat_server.raft.transport.stream import BINARY, FINAL, PING, PONG, TEXT, Stream
 from mufakat_server.raft.transport.timeouts import PeerTimeouts
-from tests.helpers import eventually, patch_dns, serving
-from tests.raft.node.peer_stubs import SECRET, Receiver, linked, listening, peers_of
+from tests.helpers import eventually, serving
+from tests.raft.node.peer_stubs import Receiver
 from tests.raft.node.stream_wire import Wire
 
 #: Payload sizes at the boundaries between WebSocket's three length encodings.
@@ -86,7 +82,7 @@ async def test_server_end_interoperates_with_an_aiohttp_client():
 async def test_client_end_interoperates_with_an_aiohttp_server():
     heard = ReceivedFrames()
     sent = [(BINARY, bytes(range(256)) * (size // 256) + bytes(size % 256)) for size in SIZES] + [(TEXT, b"lock=")]
-    async with echoing() as client, ClientSession(ws_response_class=client_module._Opened) as session:
+    async with echoing() as client, ClientSession(ws_response_class=OpenedWebSocket) as session:
         opened = await session.ws_connect(client.make_url("/theirs"))
         stream = Stream(opened.transport, heard.hear, is_initiator=True)
         for message in sent:
@@ -279,25 +275,6 @@ async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read(wire):
     stream.data_received(ping)
 
     assert (while_full, wire.written) == (b"", pong)
-
-
-async def test_peer_that_has_moved_is_reached_at_its_new_address(node):
-    """The host name resolves to a new address, as for a restarted pod. The old address must not be cached."""
-    with socket.socket() as left:
-        left.bind(("127.0.0.1", 0))
-        patch_dns(left.getsockname()[1])
-        async with listening(peers_of(node)) as there, linked(1, host="a") as link:
-            asker = JoinClient(Identity("b", "b:1", SECRET, {"lock": "b1"}))
-            request = "lock", "a", "a:1", JoinRequest("b", "b1", "b:1")
-            with pytest.raises(ConnectionError):
-                await link.inquire("lock", b"")
-            assert await asker.ask(*request) is None
-
-            patch_dns(there.port)
-
-            assert await link.inquire("lock", b"") == b""
-            assert await asker.ask(*request) is not None
-            await asker.close()
 
 
 def test_a_partition_below_a_millisecond_works_on_uvloop():

@@ -24,6 +24,7 @@ from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.byte_budget import ByteBudget
 from mufakat_server.common.net.keepalive import break_on_silence
+from mufakat_server.common.net.outgoing import OpenedWebSocket
 from mufakat_server.common.net.tls import certificate_problem
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.services.base.api.errors import refused
@@ -80,13 +81,14 @@ class Relays:
         with self._relaying.counted(hop.node_id):
             await socket.prepare(request)
             break_on_silence(socket.get_extra_info("socket"), SILENCE_MS)
-            async with aiohttp.ClientSession() as session:
+            async with self._relaying.session() as session:
                 try:
                     other = await self._connect(session, request, hop)
                 except ApiError as error:
                     await socket.send_frame(b"[%b]" % encode_error(SOCKET_ID, error), WSMsgType.TEXT)
                     await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
                     return
+                assert isinstance(other, OpenedWebSocket)
                 break_on_silence(other.get_extra_info("socket"), SILENCE_MS)
                 with closing(Intake(request, self._settings, self._large_frames)) as intake:
                     await self._join(socket, other, intake)
@@ -99,7 +101,7 @@ class Relays:
         for scheme in self._relaying.schemes:
             try:
                 async with asyncio.timeout(CONNECT_SECONDS_MAX):
-                    await self._relaying.check_node(session, f"{scheme}://{hop.address}")
+                    await self._relaying.check_node(session, f"{scheme}://{hop.address}", request, node=hop.node_id)
                     return await self._open(session, request, f"{scheme}://{hop.address}{hop.path}")
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError) and error.status in _REFUSALS:
@@ -131,7 +133,7 @@ class Relays:
             ssl=self._relaying.trust,
         )
 
-    async def _join(self, socket: Any, other: Any, intake: Intake) -> None:
+    async def _join(self, socket: Any, other: OpenedWebSocket, intake: Intake) -> None:
         """Forwards frames in both directions until one socket closes or this node stops."""
         tasks = (
             asyncio.create_task(self._forward_requests(socket, other, intake), name="relay a client's frames"),
@@ -144,7 +146,12 @@ class Relays:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            await other.close()
+            try:
+                # A client that has lost its connection sends its requests again elsewhere, so they must not arrive.
+                if socket.close_code == WSCloseCode.OK:
+                    await other.close()
+            finally:
+                other.transport.abort()
         await socket.close(code=WSCloseCode.GOING_AWAY, message=b"the other node has ended this stream")
 
     async def _forward_requests(self, socket: Any, other: Any, intake: Intake) -> None:

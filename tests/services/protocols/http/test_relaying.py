@@ -1,14 +1,18 @@
 """Tests what the two relays send, and to which servers."""
 
 import asyncio
+import json
 from contextlib import asynccontextmanager, closing
 from urllib.parse import parse_qsl
 
 import pytest
 from aiohttp import web
 
-from mufakat_server.services.protocols.http.relaying import READINESS_BYTES_MAX
+from mufakat_server.common import lookups
+from mufakat_server.raft.admission.cluster_id import ClusterId
+from mufakat_server.services.protocols.http.relaying import ANSWER_BYTES_MAX
 from tests.helpers import serving
+from tests.name_server import NameServer
 from tests.services.protocols.http.stream.toys import toy_node
 
 READY = b'{"ok": true, "id": "far"}'
@@ -20,19 +24,19 @@ HANDSHAKE = (
 
 
 @asynccontextmanager
-async def relay_to(readiness, status=200):
-    """Yields a node that relays to a fake server, and a queue of that server's requests other than `/readyz`."""
+async def relay_to(readiness, status=200, host="127.0.0.1"):
+    """Yields a node that relays to a fake server, and a queue of that server's requests other than checks."""
     requests = asyncio.Queue()
 
     async def respond(request):
-        if request.path != "/readyz" or "Authorization" in request.headers:
+        if request.path not in ("/health", "/readyz") or "Authorization" in request.headers:
             requests.put_nowait(request)
         return web.Response(body=readiness, status=status)
 
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", respond)
     async with serving(app) as far:
-        address = f"127.0.0.1:{far.port}"
+        address = f"{host}:{far.port}"
         async with toy_node(groups="queue", site=f"lock={address}", site_nodes=f"far={address}") as near:
             yield near, requests
 
@@ -69,7 +73,7 @@ async def test_query_keeps_its_bytes(query):
 
 @pytest.mark.parametrize(
     ("body", "status"),
-    [(b"ok", 200), (b"", 503), (b"<html>", 404), (b'{"ok": true}', 200), (b" " * READINESS_BYTES_MAX + READY, 200)],
+    [(b"ok", 200), (b"", 503), (b"<html>", 404), (b'{"ok": true}', 200), (b" " * ANSWER_BYTES_MAX + READY, 200)],
     ids=["text", "empty", "not found", "other JSON", "too long"],
 )
 async def test_another_program_on_the_port_of_a_node_gets_no_token(body, status):
@@ -81,3 +85,47 @@ async def test_another_program_on_the_port_of_a_node_gets_no_token(body, status)
 
         assert requests.empty()
         assert [(await response.json())["reason"], refusal["reason"]] == ["unreachable"] * 2
+
+
+async def relayed_paths(near, requests):
+    """Uses both relays, and returns the paths that have reached the server."""
+    await near.client.post("/relay/lock/echo", json={})
+    async with near.client.ws_connect("/stream?node=far") as socket:
+        await socket.receive_json()
+    return {requests.get_nowait().path for _ in range(requests.qsize())} - {"/status"}
+
+
+@pytest.mark.parametrize(
+    ("facts", "paths"),
+    [
+        ({"cluster": "ours"}, {"/lock/echo", "/stream"}),
+        ({"cluster": None}, {"/lock/echo", "/stream"}),
+        ({"id": "other"}, {"/lock/echo"}),
+        ({"id": "other", "groups": {"cache": {}}}, set()),
+        ({"cluster": "theirs", "site": {"queue": ["192.0.2.9:8000"]}}, set()),
+        ({"cluster": "theirs", "site": {"queue": ["127.0.0.1:8000"]}}, {"/lock/echo", "/stream"}),
+        ({"cluster": "theirs", "site": {"queue": ["127.0.0.1:8000"]}, "groups": {"lock": {}, "queue": {}}}, set()),
+    ],
+    ids=["wanted", "no id", "other node", "other group", "other cluster", "lists us", "has our group"],
+)
+async def test_only_the_wanted_node_gets_a_relayed_request(facts, paths):
+    health = {"ok": True, "id": "far", "groups": {"lock": {}}, **facts}
+    async with relay_to(json.dumps(health).encode()) as (near, requests):
+        near.context.host_state.cluster = ClusterId("ours")
+
+        assert await relayed_paths(near, requests) == paths
+
+
+@pytest.mark.parametrize("fault", [NameServer.hang, NameServer.fail])
+async def test_relays_work_while_the_name_server_is_down(fault, monkeypatch):
+    monkeypatch.setattr(lookups, "LOOKUP_PAUSE_S", 0)
+    monkeypatch.setattr(lookups, "LOOKUP_PATIENCE_S", 0.01)
+    names = NameServer(far=["127.0.0.1"])
+    async with relay_to(READY, host="far") as (near, requests):
+        kept = near.context.host_state.lookups
+        monkeypatch.setattr(kept, "_look_up", names.look_up)
+        await kept.current("far")
+        fault(names)
+
+        assert await relayed_paths(near, requests) == {"/lock/echo", "/stream"}
+        await kept.close()

@@ -35,7 +35,7 @@ async def pair(dead, **settings):
     """Yields a queue node and a lock node. The queue node also knows a dead lock node."""
     async with toy_node(**settings) as far:
         # A toy node has no `/readyz`.
-        async def status(_self, _session, origin):
+        async def status(_self, _session, _request, _group, origin):
             return 200 if origin.endswith(f":{far.client.port}") else None
 
         with pytest.MonkeyPatch.context() as patch:
@@ -46,9 +46,9 @@ async def pair(dead, **settings):
 
 @asynccontextmanager
 async def in_front_of(handler, ready):
-    """Yields a queue node whose only lock node is a fake with these handlers for `/lock/echo` and `/readyz`."""
+    """Yields a queue node whose only lock node is a fake with these handlers for `/lock/echo` and the checks."""
     app = web.Application()
-    app.add_routes([web.post("/lock/echo", handler), web.get("/readyz", ready)])
+    app.add_routes([web.post("/lock/echo", handler), web.get("/readyz", ready), web.get("/health", ready)])
     async with serving(app) as far, toy_node(groups="queue", site=f"lock=127.0.0.1:{far.port}") as near:
         yield near
 
