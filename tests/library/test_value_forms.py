@@ -1,9 +1,11 @@
 """Tests bytes, subclasses of JSON's types, pydantic's dataclasses, and single values in place of a list."""
 
 import json
+import sys
 from dataclasses import dataclass
 from datetime import date
 from math import nan
+from pathlib import Path
 from typing import Annotated, Generic, NamedTuple, TypedDict, TypeVar
 
 import msgspec
@@ -59,6 +61,29 @@ def test_bytes_that_were_stored_as_base64_text_can_still_be_read():
     assert b"abc" == from_stored("YWJj", bytes)
 
 
+@pytest.mark.parametrize("item", [1.5, {"a": 1, "b": None}, date(2026, 1, 2), Mail(to="a")], ids=type)
+def test_search_for_bytes_makes_no_call_per_item_of_a_table(item):
+    def calls_for(count: int) -> int:
+        value, events = {"rows": [item] * count}, []
+        as_stored(value)
+        sys.setprofile(lambda frame, event, _: events.append(event))
+        try:
+            as_stored(value)
+        finally:
+            sys.setprofile(None)
+        return len(events)
+
+    assert calls_for(10) == calls_for(1_000)
+
+
+def test_value_that_contains_itself_is_refused():
+    value = {}
+    value |= {"a": value, "b": [value]}
+
+    with pytest.raises(RecursionError):
+        as_stored(value)
+
+
 async def test_no_queue_call_sends_bytes_that_would_arrive_as_text():
     async with scripted(queue_deq=given()) as (client, node):
         queue, value = client.queue("q"), {"files": [("a", b"abc")]}
@@ -66,6 +91,7 @@ async def test_no_queue_call_sends_bytes_that_would_arrive_as_text():
 
         for call in (
             lambda: queue.send(value),
+            lambda: queue.send([{"a": 1}, {b"name": 1}]),
             lambda: queue.send({b"name": 1}),
             lambda: queue.send(1, headers={"trace": b"abc"}),
             lambda: queue.send_many([*range(2 * BATCH_MAX), value]),
@@ -184,13 +210,22 @@ def test_pydantic_dataclass_keeps_its_defaults_aliases_and_bytes():
     class Upload:
         data: bytes
         day: date
-        either: Refund | Outer
+        refund: Refund
         file_name: str = pydantic.Field(alias="fileName")
 
     sent = Upload(b"\xff", date(2026, 1, 2), Refund(), fileName="a")
 
     assert sent == as_type(json.loads(encode(as_stored(sent))), Upload)
     assert Refund(1) == as_type({}, Refund)
+
+
+def test_pydantic_dataclass_may_have_fields_that_only_pydantic_converts():
+    @pydantic.dataclasses.dataclass
+    class Report:
+        either: Outer | Refund
+        path: Path
+
+    assert Report(Refund(5), Path("a")) == as_type({"either": {"cents": 5}, "path": "a"}, Report)
 
 
 def test_pydantic_dataclass_that_a_second_validation_changes_is_refused():

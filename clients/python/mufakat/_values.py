@@ -13,6 +13,7 @@ from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
+from itertools import chain
 from types import NoneType
 from typing import Any
 
@@ -30,6 +31,7 @@ _BYTES_KEY = "$bytes"
 _BINARY = (bytes, bytearray, memoryview)
 _SCALARS = frozenset({NoneType, bool, int, float, str})
 _are_scalars = _SCALARS.issuperset
+_are_dicts = frozenset({dict}).issuperset
 _are_strings = frozenset({str}).issuperset
 
 
@@ -87,11 +89,27 @@ def check_parts(value: Any) -> None:
         if hasattr(value, "__pydantic_fields__") and is_pydantic_dataclass(type(value)):
             _check_restored(value)
         return
-    # Most collections are flat, and this test runs no Python code per item.
-    if not _are_scalars(map(type, parts)):
+    # Most collections are flat, or are rows of one table. These tests run no Python code per item.
+    if _are_scalars(map(type, parts)):
+        return
+    searched = set(filter(_is_searched, set(map(type, parts))))
+    if searched and not _are_flat_dicts(parts):
         for part in parts:
-            if type(part) not in _SCALARS:
+            if type(part) in searched:
                 check_parts(part)
+
+
+@lru_cache(1_000)
+def _is_searched(kind: type) -> bool:
+    return issubclass(kind, (dict, list, tuple, set, frozenset, *_BINARY)) or is_pydantic_dataclass(kind)
+
+
+def _are_flat_dicts(parts: Iterable[Any]) -> bool:
+    return (
+        _are_dicts(map(type, parts))
+        and _are_scalars(map(type, chain.from_iterable(map(dict.values, parts))))
+        and _are_strings(map(type, chain.from_iterable(parts)))
+    )
 
 
 def _check_keys(value: dict[Any, Any]) -> None:
