@@ -18,6 +18,7 @@ from typing import Any
 
 from aiohttp import web
 
+from mufakat_server.common.net.aiohttp_members import check_aiohttp
 from mufakat_server.common.net.listening import listen
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.system.descriptors import ConnectionQuotas
@@ -124,8 +125,9 @@ async def serve(
         on_serving: called once the client port is open.
 
     Raises:
-        StorageError, SettingsError, OSError: the node cannot start.
+        StorageError, SettingsError, UnsupportedAiohttp, OSError: the node cannot start.
     """
+    check_aiohttp()
     app = create_app(settings, environment)
     on_made(app[CONTEXT])
     runner = client_runner(

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 
+from mufakat_server.common.net.aiohttp_members import UnsupportedAiohttp
 from mufakat_server.common.net.ports import CannotListen
 from mufakat_server.common.settings.config import Settings, SettingsError
 from mufakat_server.common.system.fatal_signals import on_fatal_signals
@@ -85,7 +86,7 @@ class Process:
         # Report before the event loop closes, because closing waits for threads that may hang on a disk.
         try:
             return self._report(await self._serve_locked())
-        except (StorageError, SettingsError, OSError) as error:
+        except (StorageError, SettingsError, UnsupportedAiohttp, OSError) as error:
             return self._report(error)
 
     def _report(self, failure: BaseException | None) -> int:

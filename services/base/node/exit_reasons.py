@@ -5,6 +5,7 @@ The description names the affected file. The advice suggests a broken disk only 
 
 import errno
 
+from mufakat_server.common.net.aiohttp_members import UnsupportedAiohttp
 from mufakat_server.common.net.ports import CONNECTIONS, RESERVE_ADVICE, CannotListen, occupant
 from mufakat_server.common.settings.config import SettingsError
 from mufakat_server.common.system.runtime import DESCRIPTOR_ERRNOS
@@ -96,6 +97,8 @@ def advice_for(error: BaseException) -> str:
         return _advice_for_system(error)
     if isinstance(error, SettingsError):
         return "correct the setting, or the file that it names, then start the node again"
+    if isinstance(error, UnsupportedAiohttp):
+        return "install the version of aiohttp that is in release/requirements/run.txt, or upgrade mufakat-server"
     if isinstance(error, UnknownCommand):
         return (
             f"{_NOTHING_LOST}. Keep this node's data, and start the node with a release that supports it, such as "
