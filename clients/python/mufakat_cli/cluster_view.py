@@ -11,6 +11,9 @@ from typing import Generic, TypeVar
 
 from .reports import GroupReport, NodeReport, SickReport, describe_partition, describe_too_old, latest_reports
 
+#: The status of a node from which no response has arrived. That does not show that the node has stopped.
+SILENT = "does not respond"
+
 
 @dataclass(frozen=True)
 class NodeView:
@@ -99,7 +102,16 @@ class ClusterView(Generic[Node]):
     @cached_property
     def away(self) -> dict[str, str]:
         """Why a node has no report, by node id."""
-        return {each.id: each.status for each in self.nodes if isinstance(each.status, str)}
+        found = {each.id: each.status for each in self.nodes if isinstance(each.status, str)}
+        return found | {id: f"{SILENT}, but {peer} is connected to it" for id, peer in self.witnesses.items()}
+
+    @cached_property
+    def witnesses(self) -> dict[str, str]:
+        """For each silent node that still runs: a node that has a peer connection to it, preferably a leader."""
+        known = [(id, state) for id, report in self.reports.items() for state in report.groups.values()]
+        known.sort(key=lambda each: each[1].role == "leader")
+        silent = {each.id for each in self.nodes if each.status == SILENT}
+        return {peer: id for id, state in known for peer in state.connected if peer in silent}
 
     @cached_property
     def isolated(self) -> list[str]:
@@ -163,7 +175,7 @@ class ClusterView(Generic[Node]):
                 membership = node.memberships.get(group, "none")
                 if isinstance(node.status, str):
                     if membership != "none":
-                        replicas.append(Replica(node.id, group, "away", membership, node.status, None))
+                        replicas.append(Replica(node.id, group, "away", membership, self.away[node.id], None))
                 elif group in opened[node.id]:
                     why = node.status.not_ready.get(group, "")
                     state = "removed" if node.memberships.get(group) == "none" else "unready" if why else "running"

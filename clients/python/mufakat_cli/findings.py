@@ -17,7 +17,7 @@ from .cluster_view import ClusterView, NodeView, Replica
 from .output import in_bytes, seconds
 from .queue.limits import details_command, in_words, limit_of
 from .reports import NodeReport, describe_partition, describe_too_old, heal_advice
-from .site import RUNS_UNQUERIED, NodeResponses, view_of
+from .site import RETURNS_ERROR, RUNS_UNQUERIED, NodeResponses, view_of
 from .version import differing
 
 #: A disk is nearly full if its free space is below both this fraction and this number of bytes.
@@ -73,6 +73,8 @@ _ADVICE = (
 )
 #: A part of the reason of a node that was started from an old copy of its disk.
 _REVERTED = "went back in time"
+#: Silence does not show that a node has stopped.
+_IF_RUNNING = "If a node runs, check the network, and whether it is frozen."
 #: Advice for a group that has lost a majority of its disks.
 _IF_LOST = "If most disks are lost, first use `mufakat recover` (docs/operate/storage.md)."
 _RECOVER = (
@@ -201,7 +203,9 @@ def _sick_nodes(view: ClusterView[NodeView]) -> Iterator[Finding]:
 def _groups_down(members: Sequence[Replica], groups: Iterable[str]) -> Iterator[Finding]:
     for group in groups:
         if all(member.group != group for member in members):
-            yield Finding(f"`{group}` rejects all requests: none of its nodes responds.", "Start them again.")
+            yield Finding(
+                f"`{group}` cannot be reached: none of its nodes responds.", f"Start the stopped ones. {_IF_RUNNING}"
+            )
 
 
 def _split_groups(members: Sequence[Replica]) -> Iterator[Finding]:
@@ -233,7 +237,7 @@ def _leaders(view: ClusterView[NodeView], skipped: Collection[str]) -> Iterator[
         # If the data of all nodes is damaged, no node knows who votes.
         is_all_damaged = not any(member.known for member in hosts)
         voters = [member for member in hosts if member.membership == "voter" or is_all_damaged]
-        away = [member.node for member in voters if member.state == "away"]
+        away = [member.node for member in voters if member.state == "away" and not _is_running(view, member.node)]
         # A node has lost its data if the data is damaged, or if its log is empty while other logs are not. In a new
         # group, all logs are empty.
         has_begun = any(member.known and member.known.last_index for member in voters)
@@ -244,18 +248,25 @@ def _leaders(view: ClusterView[NodeView], skipped: Collection[str]) -> Iterator[
         hints = ("MUFAKAT_BOOTSTRAP",) if has_begun else ("MUFAKAT_BOOTSTRAP", "`mufakat recover")
         if waiting := next((member.why for member in hosts if any(hint in member.why for hint in hints)), ""):
             yield Finding(f"`{group}` rejects all requests: {waiting}.")
-        elif voters and 2 * (len(here) - len(lost)) <= len(voters):
+        elif voters and 2 * (len(voters) - len(away) - len(lost)) <= len(voters):
             count = len(voters)
-            why = f"{len(here)} of {count} nodes are running, but a majority is required"
+            why = f"{count - len(away)} of {count} nodes are known to run, but a majority is required"
             if lost:
                 why = f"{', '.join(lost)} lost the stored data, but a majority of the {count} nodes must have it"
-            advice = f"Start {', '.join(away)} again. {_IF_LOST}" if away else _RECOVER
+            advice = (
+                f"Start the stopped nodes among {', '.join(away)}. {_IF_RUNNING} {_IF_LOST}" if away else _RECOVER
+            )
             yield Finding(f"`{group}` rejects all requests: {why}.", advice)
         elif view.leader_of(group) is None:
             what = f"`{group}` has no leader, so it rejects requests."
             is_refused = any(member.node in pair for member in hosts for pair in view.refusals)
             advice = "Repair the connections." if is_refused else "An election takes about a second. Check again."
             yield Finding(what, advice)
+
+
+def _is_running(view: ClusterView[NodeView], node: str) -> bool:
+    """Returns True if there is evidence that a node without a report runs."""
+    return node in view.witnesses or view.away[node].startswith((RUNS_UNQUERIED, RETURNS_ERROR))
 
 
 def _nodes_down(view: ClusterView[NodeView], groups: Collection[str]) -> Iterator[Finding]:
@@ -268,11 +279,19 @@ def _nodes_down(view: ClusterView[NodeView], groups: Collection[str]) -> Iterato
     for node, why in view.away.items():
         if why.startswith(RUNS_UNQUERIED):
             yield Finding(f"{node} {why}.")
+        elif why.startswith(RETURNS_ERROR):
+            yield Finding(f"{node} {why.rstrip('.')}.", f"See `mufakat logs {node}`.")
+        elif node in view.witnesses:
+            advice = (
+                "Its process runs. Check the firewall of its client port, and whether it is frozen or overloaded."
+            )
+            yield Finding(f"{node} {why}.", advice)
         elif node in expected:
-            advice = f"`mufakat start {node}` starts it, on the host that runs the cluster."
+            advice = f"If it has stopped, `mufakat start {node}` starts it, on the host that runs the cluster."
+            advice += " Otherwise check the network."
             if node in learners:
                 # A learner that does not respond may have been added with a wrong address, so mention that too.
-                advice = f"Start it. {_address_advice(node, responses)}"
+                advice = f"If it has stopped, start it. {_address_advice(node, responses)}"
             if is_kubernetes():
                 advice = (
                     f"{kubectl(f'describe pod {node}')} shows why. If scaling down has deleted the pod, it still "

@@ -1,12 +1,14 @@
 """Queries every node of a cluster and combines the responses. A *site* means all nodes of all Raft groups.
 
 The first node that responds becomes the gateway. It lists all nodes and relays a stream (a WebSocket) to each of
-them, so one reachable port is enough.
+them, so one reachable port is enough. A firewall may close the client ports between the nodes. So if a relay fails or
+is slow, the node is also sought at the given and the advertised addresses.
 """
 
 import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Any
 
@@ -14,13 +16,14 @@ from aiohttp import WSServerHandshakeError
 from msgspec import convert
 
 from mufakat._connection.ca_file import ca_file_of
+from mufakat._connection.http import read_health
 from mufakat._connection.link import NodeLost, Unreachable
 from mufakat._connection.other_clusters import OtherCluster, check_cluster
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NotRelayed, NoWebSocket, WebSocketLink, open_websocket
 
 from .advice import suggest
-from .cluster_view import ClusterView, NodeView
+from .cluster_view import SILENT, ClusterView, NodeView
 from .connection import ConnectionInfo
 from .errors import TOKEN_WANTED, BadUsage, CommandFailed, NoCluster, UnknownOutcome
 from .reports import NodeReport
@@ -29,11 +32,15 @@ from .reports import NodeReport
 RESPONSE_SECONDS = 2.0
 #: Timeout of `Site.ask`. It covers a transfer on a busy host. The stream detects a frozen node sooner.
 REQUEST_SECONDS = 20.0
+#: Time that a relay has, before its node is also sought directly.
+RELAY_SECONDS = 0.5
 #: Maximum number of nodes that are tried in turn as the gateway.
 GATEWAYS_MAX = 2
 
 #: The start of the text for a node that the gateway rejects, or that rejects the token.
 RUNS_UNQUERIED = "runs, but cannot be queried"
+#: The start of the text for a node whose response is an error.
+RETURNS_ERROR = "returns an error"
 
 _ERRORS_BY_STATUS = {400: BadUsage, 503: NoCluster, 504: UnknownOutcome}
 _HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name. Add it to MUFAKAT_ALLOWED_HOSTS."}
@@ -75,6 +82,8 @@ class Site:
         self._trust = ca_file_of(connection_info.ca)
         self._gateway: WebSocketLink | None = None
         self._streams: dict[str, WebSocketLink] = {}
+        #: The node that has last responded at an address. The search for another node skips that address.
+        self._node_at: dict[str, str | None] = {}
         #: The clock offset of each node that has responded to `node.elections`.
         self.clocks: dict[str, ClockOffset] = {}
 
@@ -179,8 +188,7 @@ class Site:
         stream = gateway if node == gateway.node else self._streams.get(node)
         try:
             if stream is None or not stream.is_open:
-                stream = await open_websocket(self._session, gateway.address, self._headers, node, via=via)
-                self._streams[node] = stream
+                stream = self._streams[node] = await self._reach(gateway, node, via)
             if stream.node != node:
                 return [f"is not at its address: {stream.node} responds there"] * len(operations)
             sent_s = time.time()
@@ -190,13 +198,41 @@ class Site:
             if isinstance(error, NotRelayed) and error.is_running:
                 why = f'{RUNS_UNQUERIED}. {via or gateway.node} reports: "{str(error).rstrip(".")}"'
                 return [why] * len(operations)
-            return ["does not respond"] * len(operations)
+            return [SILENT] * len(operations)
         for operation, response in zip(operations, answers, strict=True):
             if operation == "node.elections" and response.status == 200:
                 self.clocks.setdefault(node, ClockOffset()).add(sent_s, response.body["now"], time.time())
             if response.status in (401, 403):
                 raise CommandFailed(str(response.body["detail"]), response.body)
-        return [each.body if each.status == 200 else f"returns an error: {each.body['detail']}" for each in answers]
+        return [each.body if each.status == 200 else f"{RETURNS_ERROR}: {each.body['detail']}" for each in answers]
+
+    async def _reach(self, gateway: WebSocketLink, node: str, via: str) -> WebSocketLink:
+        """Returns a relayed or a direct stream to the node. Raises the error of the relay if neither opens."""
+        relayed = asyncio.create_task(open_websocket(self._session, gateway.address, self._headers, node, via=via))
+        trying, found = [relayed], None
+        try:
+            await asyncio.wait(trying, timeout=RELAY_SECONDS)
+            if not relayed.done() or relayed.exception() or relayed.result().node != node:
+                addresses = {*self._given, *self._learned} - {gateway.address}
+                unknown = sorted(each for each in addresses if self._node_at.get(each, node) == node)
+                trying += (asyncio.create_task(self._open_directly(it, node, gateway.cluster)) for it in unknown)
+            for each in asyncio.as_completed(trying):
+                with suppress(Unreachable, NoWebSocket, WSServerHandshakeError):
+                    if (stream := await each).node == node:
+                        found = stream
+                        break
+            found = found or relayed.result()
+            return found
+        finally:
+            await _close_others(trying, found)
+
+    async def _open_directly(self, address: str, node: str, cluster: str | None) -> WebSocketLink:
+        # The address may lead to another cluster, which has the same node ids and must not get the token.
+        health = await read_health(self._session, address, {})
+        self._node_at[address] = health.node if health.cluster == cluster else None
+        if self._node_at[address] != node:
+            raise Unreachable(f"{node} is not at {address}")
+        return await open_websocket(self._session, address, self._headers)
 
     async def _open_gateway(self) -> WebSocketLink:
         """Returns the stream to the gateway, and connects to a new gateway if necessary."""
@@ -233,16 +269,20 @@ class Site:
                     )
                     trouble = trouble or NoCluster(f"No node can be queried ({error}: {why}).")
         finally:
-            # Collect the other tasks, also on cancellation. Otherwise asyncio would print their exceptions.
-            for task in trying:
-                task.cancel()
-            for stream in await asyncio.gather(*trying, return_exceptions=True):
-                if isinstance(stream, WebSocketLink) and stream is not found:
-                    await stream.close()
+            await _close_others(trying, found)
         if found is None:
             assert trouble is not None, "every attempt failed"
             raise trouble
         return found
+
+
+async def _close_others(trying: Sequence[asyncio.Task[WebSocketLink]], kept: WebSocketLink | None) -> None:
+    """Ends the attempts to connect. Collects their exceptions, which asyncio would print."""
+    for task in trying:
+        task.cancel()
+    for stream in await asyncio.gather(*trying, return_exceptions=True):
+        if isinstance(stream, WebSocketLink) and stream is not kept:
+            await stream.close()
 
 
 def view_of(status: NodeResponses) -> ClusterView[NodeView]:

@@ -11,7 +11,7 @@ Answers = dict[str, dict[str, Any] | str]
 
 def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: Any) -> dict[str, Any]:
     """Returns the status of a healthy node."""
-    members = {"voters": voters, "learners": (), "connected": voters}
+    members = {"voters": voters, "learners": (), "connected": ()}
     group = {"role_name": "follower", "term": 3, "leader": leader, "commit_index": 9, "last_index": 9}
     fields = {"groups": {"lock": {**group, **members}}, "refused": {}, "not_ready": {}, "members": {"d": "h:8"}}
     disk = {"free_bytes": 50 << 30, "total_bytes": 100 << 30}

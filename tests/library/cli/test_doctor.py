@@ -1,22 +1,26 @@
 """Tests that `mufakat doctor` finds each kind of problem, and reports no problem for a healthy cluster."""
 
+import asyncio
 import copy
 import json
+from random import Random
 from typing import Any
 
 import pytest
+from aiohttp import web
 from click.testing import CliRunner
 
 from mufakat_cli.commands import DATA
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
-from mufakat_cli.site import Site
+from mufakat_cli.site import Site, view_of
 from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.admission.reasons import GROUP_EXISTS, other_disk, reverted
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.base.replicated.versions import KNOWN
+from tests.helpers import serving
 from tests.library.cli.node_answers import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
-from tests.library.scripted import scripted
+from tests.library.scripted import ScriptedNode, scripted
 from tests.raft.storage.builders import filled, segments
 from tests.services.base.version_tools import write_raised
 from tests.services.operations.overload_reports import overloaded
@@ -148,11 +152,11 @@ WIPED["groups"]["lock"]["last_index"] = 0
     ("site", "what"),
     [
         ({"c": AWAY}, "c does not respond."),
-        ({"a": LEADERLESS, "b": AWAY, "c": AWAY}, "`lock` rejects all requests: 1 of 3 nodes are running"),
+        ({"a": LEADERLESS, "b": AWAY, "c": AWAY}, "`lock` rejects all requests: 1 of 3 nodes are known to run"),
         ({"a": LEADERLESS, "b": WIPED, "c": DAMAGED}, "`lock` rejects all requests: b, c lost the stored data"),
         ({"a": LEADERLESS, "b": WIPED, "c": AWAY}, "`lock` rejects all requests: b lost the stored data"),
         ({"default": DAMAGED}, "`lock` rejects all requests: a, b, c lost the stored data"),
-        ({"groups": ("lock", "queue")}, "`queue` rejects all requests: none of its nodes responds."),
+        ({"groups": ("lock", "queue")}, "`queue` cannot be reached: none of its nodes responds."),
         ({"default": LEADERLESS}, "`lock` has no leader"),
         # The node is waiting to join, and knows no members yet.
         ({"default": status(None, (), not_ready={"lock": "no leader is known"})}, "`lock` has no leader"),
@@ -197,7 +201,7 @@ def test_one_ready_node_proves_that_its_group_works():
 def test_member_that_never_joined_gets_advice_on_removal(d, what):
     """The member was added with the address of another cluster's node, or it has a different secret."""
     leader = status()
-    leader["groups"]["lock"] |= {"role_name": "leader", "learners": ("d",)}
+    leader["groups"]["lock"] |= {"role_name": "leader", "learners": ("d",), "connected": NODES}
 
     (found,) = findings_of({"a": leader, "b": status(), "c": status(), "d": d}, {}, [], LOCAL, ["lock"])
 
@@ -289,6 +293,49 @@ def test_expiring_ca_gets_no_advice_to_renew_the_certificates():
 
     assert found.what == "The CA that signed the certificates of a, b, c for peers expires in 1 d 1 h."
     assert "Replace the CA" in found.advice
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_no_advice_starts_a_node_that_is_known_to_run(seed):
+    """Five nodes respond, fail, are hidden by a firewall, or have stopped."""
+    random, names = Random(seed), ("n1", "n2", "n3", "n4", "n5")
+    kinds = {name: random.choice(("responds", "error", "hidden", "stopped")) for name in names} | {"n1": "responds"}
+    running = [name for name in names if kinds[name] != "stopped"]
+    leader = random.choice(running) if len(running) >= 3 else None
+    answers: Answers = {}
+    for name, kind in kinds.items():
+        report = status(leader, names, not_ready={} if leader else {"lock": "no leader is known"})
+        report["groups"]["lock"] |= {"role_name": "leader" if name == leader else "follower", "connected": running}
+        answers[name] = {"responds": report, "error": "returns an error: It failed."}.get(kind, AWAY)
+
+    found = findings_of(answers, {}, [], LOCAL, ["lock"])
+
+    starts = " ".join(each.advice for each in found if "start" in each.advice.lower())
+    assert [name for name in names if name in starts] == [name for name in names if name not in running]
+    assert any("rejects all requests" in each.what for each in found) == (leader is None)
+    shown = [each.node for each in view_of(answers).replicas if "is connected to it" in each.why]
+    assert shown == [name for name in names if kinds[name] == "hidden"]
+
+
+@pytest.mark.parametrize("relay", ["fails", pytest.param("hangs", marks=pytest.mark.long)])
+@pytest.mark.parametrize("cluster", ["ours", "other"])
+async def test_node_that_the_gateway_cannot_reach_is_asked_directly(relay, cluster):
+    @web.middleware
+    async def block_relays(request, handler):
+        if "node" not in request.query:
+            return await handler(request)
+        return web.Response(status=503) if relay == "fails" else await asyncio.Future()
+
+    gateway = ScriptedNode(node_status=status())
+    (app := gateway.application()).middlewares.append(block_relays)
+    async with serving(app) as server, scripted(node_status={"id": "n"}) as (_, hidden):
+        site = {"lock": [hidden.address.removeprefix("http://")]}
+        gateway.greeting = {"node": "a", "nodes": ["a", "n"], "cluster": "ours", "site": site}
+        hidden.cluster = cluster
+        async with Site(ConnectionInfo((f"http://127.0.0.1:{server.port}",), None)) as site:
+            (answers,) = await site.ask_all("node.status")
+
+    assert (answers["n"], hidden.streams) == (({"ok": True, "id": "n"}, 1) if cluster == "ours" else (AWAY, 0))
 
 
 async def test_other_node_at_a_members_address_is_detected():
