@@ -1,7 +1,7 @@
 """Counts the bytes of large messages while they arrive, so that a slow link does not look like a blocked one.
 
 The first `LARGE_BYTES` of a message do not count. A link that loses large packets may deliver them again after each
-reconnection (`raft.health.blocked_links`).
+reconnection (`raft.node.blocked_links`).
 """
 
 from collections import Counter
