@@ -4,6 +4,7 @@ RaftError
 ├── NotDone               definitely not executed, so a retry is safe
 │   ├── NoLeader          this node knows no leader
 │   │   └── StillLoading  a leader may exist, but this node is still loading its state
+│   ├── LinkBlocked       large messages do not pass between this node and the leader
 │   ├── NoQuorum          a majority of the voters is unreachable
 │   ├── Overloaded        too many commands are pending at this node or in the log
 │   ├── StorageFailed     this node's disk failed or is full
@@ -34,6 +35,10 @@ class NoLeader(NotDone):
 
 class StillLoading(NoLeader):
     """The node has just started or is installing a snapshot, and did not catch up before the request timed out."""
+
+
+class LinkBlocked(NotDone):
+    """Large messages do not pass between this node and the leader (`raft.node.blocked_links`)."""
 
 
 class NoQuorum(NotDone):

@@ -50,7 +50,7 @@ CLOSED_TOPIC = Topic[RaftError]("raft.closed")
 #: This node runs no more turns. The body is the same error.
 ENDED_TOPIC = Topic[RaftError]("raft.ended")
 #: This node cannot follow the log. Sent after every `LEADERLESS_SECONDS` without a leader, which is longer than an
-#: election, and repeatedly while its disk is stuck. The body is the error of new requests. Waiting requests should
-#: fail with it, so that their clients try another node.
+#: election, and repeatedly while its disk is stuck or its link to the leader is blocked. The body is the error of new
+#: requests. Waiting requests should fail with it, so that their clients try another node.
 UNAVAILABLE_TOPIC = Topic[RaftError]("node.unavailable")
 LEADERLESS_SECONDS = 3.0

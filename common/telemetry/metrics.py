@@ -106,6 +106,8 @@ class Metrics:
     mufakat_disk_free_bytes = GaugeFamily("Free space on the file system of the data directory")
     mufakat_disk_margin_bytes = GaugeFamily("Free space below which the data stops growing")
 
+    mufakat_link_blocked = GaugeFamily("1 while this node rejects clients because of a blocked link", "group")
+    mufakat_blocked_step_downs_total = CounterFamily("Times that this leader left because of blocked links", "group")
     mufakat_sick = GaugeFamily("1 for each member that this node finds sick, which may be itself", "member", "cause")
     mufakat_peer_connected = GaugeFamily("1 while this node has a connection to the peer", "peer")
     mufakat_partitioned = GaugeFamily("1 while this node is cut off from its peers on request")

@@ -84,7 +84,8 @@ def maybe_start(raft: Server) -> None:
     A node that may not campaign, such as a learner, only forgets its leader. A joining node needs this: it knows no
     members yet, so a new leader looks like a non-member. And a node ignores non-members while it has a leader.
     """
-    if not raft.may_campaign:
+    until_ms = raft.election.delayed_until_ms
+    if not raft.may_campaign or (until_ms is not None and raft.now_ms < until_ms):
         raft.become_follower(raft.state.term, NO_NODE)
         reset_deadline(raft)
     elif raft.defers_election:

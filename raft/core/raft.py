@@ -264,9 +264,12 @@ class RaftCore(Server):
         self.leases.on_pause(gap_ms)
         cluster_time.on_pause(self, pause_ms, gap_ms)
 
-    def step_down(self, now_ms: int) -> None:
-        """Ends this node's leadership and lease, and restarts its election timer. For a node that cannot write."""
+    def step_down(self, now_ms: int, *, campaign_delay_ms: int = 0) -> None:
+        """Ends this node's leadership and lease, and restarts its election timer. For a node that cannot write or
+        replicate. For `campaign_delay_ms`, it starts no election, but still votes and accepts a transfer."""
         self.now_ms = max(self.now_ms, now_ms)
+        if campaign_delay_ms:
+            self.election.delayed_until_ms = self.now_ms + campaign_delay_ms
         if self.state.role is Role.LEADER:
             self.become_follower(self.state.term, NO_NODE)
         else:

@@ -32,6 +32,7 @@ class Election:
     __slots__ = (
         "contact_term",
         "deadline_ms",
+        "delayed_until_ms",
         "fast_attempts",
         "leader_contact_ms",
         "leader_lost",
@@ -42,6 +43,8 @@ class Election:
     def __init__(self) -> None:
         #: Time at which this node starts a pre-vote, unless a message from the leader arrives first.
         self.deadline_ms = 0
+        #: Until this time, a timeout starts no election (`RaftCore.step_down`). None if there was no such delay.
+        self.delayed_until_ms: int | None = None
         #: Time of the leader's last message. For `Timeouts.min_ms` afterwards, the node grants no votes.
         self.leader_contact_ms = 0
         self.contact_term: Term = 0

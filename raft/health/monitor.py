@@ -107,6 +107,7 @@ class Monitor:
         links.partition.listeners.append(self._report)
         verdict.listeners.append(self._on_verdict)
         for replica in self._replicas:
+            replica.blocked_links.blocked_streams = self._replicas[0].blocked_links.blocked_streams
             replica.on_pulse(partial(self._on_pulse, replica))
             replica.subscribe(CONFIGURATION_TOPIC, self._on_configuration)
             replica.subscribe(CURRENT_TOPIC, self._report)

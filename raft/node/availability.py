@@ -14,9 +14,11 @@ async def watch_availability(node: RaftNode) -> None:
     state, condition, without_s = node.core.state, node.condition, 0.0
     while True:
         if state.leader != NO_NODE:
-            await node.pulse.wait_until(lambda: state.leader == NO_NODE or condition.stuck_reason)
-        if condition.stuck_reason:
-            node.applier.announce(UNAVAILABLE_TOPIC, condition.closed or condition.disk_error())
+            await node.pulse.wait_until(
+                lambda: state.leader == NO_NODE or condition.stuck_reason or condition.blocked_reason
+            )
+        if condition.stuck_reason or condition.blocked_reason:
+            node.applier.announce(UNAVAILABLE_TOPIC, condition.closed or condition.fault_error())
         await asyncio.sleep(LEADERLESS_POLL_SECONDS)
         without_s = 0.0 if state.leader != NO_NODE else without_s + LEADERLESS_POLL_SECONDS
         # An election takes longer on a busy host.

@@ -117,7 +117,8 @@ class Driver(ABC, Generic[StateMachineT]):
         """Returns the error for a timed-out read if this node is still loading its state, otherwise None."""
 
     def has_majority(self) -> bool:
-        return not isinstance(self.why_no_leader(), NoQuorum)
+        """Returns False if waiting longer would not help a request: the links to a majority are down or blocked."""
+        return not self.condition.blocked_reason and not isinstance(self.why_no_leader(), NoQuorum)
 
     def unpaused_ms(self) -> int:
         return self.core.now_ms - self.core.leases.paused_ms

@@ -59,6 +59,7 @@ from ..state_machine import VERSION_0, StateMachineT
 from ..storage import Recovered, Storage
 from ..storage.disk_limits import DiskLimits, DiskUsage
 from ..storage.disk_queue import DiskQueue
+from .blocked_links import BlockedLinks
 from .driver import Driver
 
 #: Time limit for a stopping node to run the hooks of `on_stop` and to finish its pending commands.
@@ -159,6 +160,18 @@ class RaftNode(Driver[StateMachineT]):
         self.loading = Loading(core, condition, machine, applier, self.snapshotter, snapshot)
         self._startup_read = StartupRead(core, condition, applier, self.reads, versions, wake)
 
+        self.blocked_links = BlockedLinks(
+            self.group,
+            core,
+            condition,
+            transport,
+            self.peers,
+            self._disk_tasks,
+            self.now_ms,
+            self.snapshotter,
+        )
+        self.pulse.listeners.append(self.blocked_links.on_pulse)
+
         self.elections = ElectionRecords(core)
         self._state_log = StateLog(self.group, core, condition, reach)
         self._reporter = StatusReporter(
@@ -242,11 +255,12 @@ class RaftNode(Driver[StateMachineT]):
         now_ms, config, future = self.now_ms(), self.config, self._loop.create_future()
         waiting_bytes = self.proposals.memory_bytes
         too_much = waiting_bytes and waiting_bytes + size > config.proposals_bytes_max
-        if self.condition.closed is not None and not (is_cleanup and self._is_draining):
-            future.set_exception(self.condition.closed)
-        elif self.condition.is_disk_full or (self.condition.stuck_reason and not is_cleanup):
-            # A stuck node may never see the result of a command. A cleanup needs none, and the others commit it.
-            future.set_exception(self.condition.disk_error())
+        condition = self.condition
+        if condition.closed is not None and not (is_cleanup and self._is_draining):
+            future.set_exception(condition.closed)
+        elif condition.is_disk_full or ((condition.stuck_reason or condition.blocked_reason) and not is_cleanup):
+            # This node may never see the result of a command. A cleanup needs none, and the others commit it.
+            future.set_exception(condition.fault_error())
         elif size > COMMAND_BYTES_MAX:
             future.set_exception(TooLarge(f"the command has {size} bytes; send at most {COMMAND_BYTES_MAX}"))
         elif too_much or self.proposals.count >= config.proposals_max:
@@ -273,8 +287,8 @@ class RaftNode(Driver[StateMachineT]):
 
     def why_no_writes(self) -> RaftError | None:
         condition = self.condition
-        has_disk_fault = condition.is_disk_full or condition.stuck_reason
-        return condition.closed or (condition.disk_error() if has_disk_fault else None)
+        has_fault = condition.is_disk_full or condition.stuck_reason or condition.blocked_reason
+        return condition.closed or (condition.fault_error() if has_fault else None)
 
     def request_snapshot(self, *, drop_log: bool = False) -> None:
         self.snapshotter.is_requested = True
@@ -304,9 +318,10 @@ class RaftNode(Driver[StateMachineT]):
     async def read_index(self, deadline_ms: int = 0) -> Index:
         if self.condition.closed is not None:
             raise self.condition.closed
-        if self.condition.stuck_reason and self.core.heard_commit_index > self.core.log.last_index:
-            # The leader's window for this node is full, so the read would only time out.
-            raise self.condition.disk_error()
+        is_stuck = self.condition.stuck_reason and self.core.heard_commit_index > self.core.log.last_index
+        if is_stuck or self.condition.blocked_reason:
+            # A full window or a blocked link keeps the entries away, so the read could only time out.
+            raise self.condition.fault_error()
         if self.reads.count >= self.config.core.reads_waiting_max:
             raise Overloaded("this node has too many pending reads; retry later")
         future: asyncio.Future[Index] = self._loop.create_future()
@@ -421,6 +436,7 @@ class RaftNode(Driver[StateMachineT]):
     def peer_lost(self, peer: NodeId) -> None:
         """Reports that the connection to `peer` broke or was refused."""
         self._lost_peers.append(peer)
+        self.blocked_links.on_peer_lost(peer)
         self.applier.announce(PEER_LOST_TOPIC, peer)
         self.wake()
 

@@ -47,6 +47,11 @@ class NodeStatus(CoreStatus, frozen=True, kw_only=True):
     lag: int = 0
     #: True while writes wait for free disk space.
     disk_full: bool = False
+    #: Why this node has released its clients because of a blocked link (`raft.node.blocked_links`), or "".
+    blocked_reason: str = ""
+    #: How often this node has stepped down because of blocked links, and the last reason.
+    blocked_step_downs: int = 0
+    step_down_reason: str = ""
     #: Remaining time of the lease for serving cached reads: 0 without a valid lease, None if leases are disabled.
     read_lease_ms: int | None = None
     #: Number of snapshots that were delivered to followers, and that were installed from a leader.
@@ -122,6 +127,9 @@ class StatusReporter:
             membership=self._membership(core),
             lag=self._lag(core),
             disk_full=self._condition.is_disk_full,
+            blocked_reason=self._condition.blocked_reason,
+            blocked_step_downs=self._condition.blocked_step_downs,
+            step_down_reason=self._condition.step_down_reason,
             read_lease_ms=leases.remaining_ms(self._core, now_ms) if self._core.config.lease_ms else None,
             snapshots_sent=self._snapshotter.sent,
             snapshots_received=self._snapshotter.installed,
@@ -156,6 +164,8 @@ class StatusReporter:
             return self._condition.stuck_reason
         if self._condition.admission_problem:
             return self._condition.admission_problem
+        if self._condition.blocked_reason:
+            return self._condition.blocked_reason
         if self._loading.not_ready_reason:
             return self._loading.not_ready_reason
         if core.leader == NO_NODE:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from ..errors import DiskStuck, RaftError, StorageFailed
+from ..errors import DiskStuck, LinkBlocked, RaftError, StorageFailed
 from ..storage.disk_limits import DiskLimits
 
 DISK_FULL = "this node's disk is full; use another node, or free some space"
@@ -25,11 +25,18 @@ class Condition:
     disk_limits: DiskLimits = field(default_factory=DiskLimits)
     #: The verdict of sickness while this node's disk is stuck; otherwise empty.
     stuck_reason: str = ""
+    #: The problem while large messages do not pass to or from the leader; otherwise empty. `BlockedLinks` sets it.
+    blocked_reason: str = ""
+    #: How often this node has stepped down because of blocked links, and the last reason. `BlockedLinks` sets them.
+    blocked_step_downs: int = 0
+    step_down_reason: str = ""
     #: The error for new requests after the replica has closed; None while it accepts requests.
     closed: RaftError | None = None
 
-    def disk_error(self) -> StorageFailed:
-        """Returns the error for a request to a node whose disk is full or stuck."""
+    def fault_error(self) -> RaftError:
+        """Returns the error for a request to a node whose disk is full or stuck, or whose link is blocked."""
         if self.is_disk_full:
             return StorageFailed(DISK_FULL)
-        return DiskStuck(f"node {self.stuck_reason}; use another node")
+        if self.stuck_reason:
+            return DiskStuck(f"node {self.stuck_reason}; use another node")
+        return LinkBlocked("large messages do not pass between this node and the leader; use another node")

@@ -131,6 +131,8 @@ def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Calla
         (metrics.mufakat_proposals_bytes, lambda each: each.proposals_bytes),
         (metrics.mufakat_membership, lambda each: _MEMBERSHIP_NUMBERS[each.membership]),
         (metrics.mufakat_disk_full, lambda each: each.disk_full),
+        (metrics.mufakat_link_blocked, lambda each: bool(each.blocked_reason)),
+        (metrics.mufakat_blocked_step_downs_total, lambda each: each.blocked_step_downs),
         (metrics.mufakat_snapshots_sent_total, lambda each: each.snapshots_sent),
         (metrics.mufakat_snapshots_received_total, lambda each: each.snapshots_received),
     )

@@ -76,7 +76,7 @@ class ReadyNode(Answer, kw_only=True):
     """Status 200 if this node is ready in every group, and otherwise 503 with `reasons`. A ready node is a voter,
     knows a leader, is not receiving a snapshot, and is at most 1,000 entries behind the leader's last known commit
     index. It has also applied everything that the group had committed when the node started, and its disk is
-    neither full nor stuck."""
+    neither full nor stuck. Its link to the leader is not blocked."""
 
     id: str
 
@@ -116,6 +116,10 @@ class GroupStatus(GroupHealth, kw_only=True):
     lag: int
     peer_lags: dict[str, int]
     disk_full: bool
+    #: Why this node has released its clients because of a blocked link, or "".
+    blocked_reason: str
+    #: Why this node has last stepped down because of blocked links, or "".
+    step_down_reason: str
     damaged_payloads: int
     read_lease_ms: int | None
     ready: bool

@@ -183,7 +183,7 @@ REFUSALS: dict[str, ErrorSpec] = {
     "no_leader": ErrorSpec(
         503, "No leader is elected at the moment, so the request was not executed. Retry it. If this lasts, check "
         "that a majority of the nodes is running.",
-        "The group has no leader at the moment. Not executed: retry.", 1,
+        "The group has no leader at the moment, or this node's link to it is blocked. Not executed: retry.", 1,
     ),
     "no_quorum": ErrorSpec(
         503, "A majority of the nodes is unreachable, so the request was not executed. Retry it.",
@@ -227,9 +227,10 @@ WRITE = (*READ, "idempotency_key_reused", "quota", "not_ready")
 _REPLAYED = Annotated[bool, Meta(description="True if this repeats a stored rejection.")] | UnsetType
 
 #: For these errors, clients receive the exception's own message, because it is more specific than the default.
-_WITH_OWN_MESSAGE = (errors.NotKnownToAll, errors.StillLoading, errors.DiskStuck)
+_WITH_OWN_MESSAGE = (errors.NotKnownToAll, errors.StillLoading, errors.DiskStuck, errors.LinkBlocked)
 _REASON_BY_RAFT_ERROR: dict[type[errors.RaftError], str] = {
     errors.NoLeader: "no_leader",
+    errors.LinkBlocked: "no_leader",
     errors.NoQuorum: "no_quorum",
     errors.Overloaded: "overloaded",
     errors.StorageFailed: "storage_failed",

@@ -33,7 +33,7 @@ from msgspec.structs import replace
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.errors import OutcomeUnknown, RaftError, StorageFailed
+from mufakat_server.raft.errors import LinkBlocked, OutcomeUnknown, RaftError, StorageFailed
 from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import StepTimer
 from mufakat_server.services.base.api.answers import error_of
@@ -451,8 +451,8 @@ class FillCoordinator:
             self._return_if_unused(key)
 
     def _on_unavailable(self, error: RaftError) -> None:
-        """Callers wait through an election, but not for this node's disk."""
-        if isinstance(error, StorageFailed):
+        """Callers wait through an election, but not for this node's disk or link."""
+        if isinstance(error, StorageFailed | LinkBlocked):
             self._fail_all(error)
 
     def _fail_all(self, why: RaftError) -> None:

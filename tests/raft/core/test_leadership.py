@@ -55,6 +55,22 @@ def test_leader_with_a_hung_disk_steps_down_within_two_election_timeouts() -> No
     assert leader.now_ms - started_ms <= 2 * MAX_MS
 
 
+# Stepping down on request
+
+
+def test_a_leader_that_steps_down_with_a_delay_campaigns_only_after_it() -> None:
+    """Its log may be the longest, so it would win again. It must campaign later, because no other node may win."""
+    leader = settled_leader()
+    leader.propose(b"x")
+
+    leader.core.step_down(leader.now_ms, campaign_delay_ms=10_000)
+
+    leader.run_ms(9_990)
+    assert leader.core.state.role is Role.FOLLOWER
+    leader.run_ms(MAX_MS + 10)
+    assert leader.core.state.role is Role.PRE_CANDIDATE
+
+
 # Leadership transfer. tests/scenarios/transfer_under_loss.txt shows a full transfer with lost messages.
 
 

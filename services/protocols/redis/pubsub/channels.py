@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
-from mufakat_server.raft.errors import RaftError, StorageFailed
+from mufakat_server.raft.errors import LinkBlocked, RaftError, StorageFailed
 from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
@@ -383,7 +383,8 @@ class Channels:
         self._disconnect(session, why)
 
     def _on_unavailable(self, error: RaftError) -> None:
-        self._disconnect_all("the node is unavailable", but=None if isinstance(error, StorageFailed) else ALL)
+        is_own_fault = isinstance(error, StorageFailed | LinkBlocked)
+        self._disconnect_all("the node is unavailable", but=None if is_own_fault else ALL)
 
     def _disconnect_all(self, why: str, but: bytes | None = None) -> None:
         """Disconnects all subscribers, except those that use only Sentinel channels and the pattern `but`."""
