@@ -8,6 +8,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mappi
 from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast, overload
 
+import msgspec
+
 from ._arguments import seconds, several, text
 from ._caching.cached_call import CachedCall, note_write
 from ._caching.evictable import is_unknown_to_node, without_evictable
@@ -18,7 +20,7 @@ from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
 from ._caching.results import ResultType, result_type_of
 from ._client_base import ClientBase
 from ._connection.subscription import Subscription
-from ._values import as_type, batches
+from ._values import as_stored, checked_batches, from_stored
 from .errors import Refused
 
 #: Maximum number of changes that a watcher buffers.
@@ -114,7 +116,7 @@ class Cache:
             msgspec.ValidationError: the value does not match the type.
         """
         answer = await self._ask("cache.get", {"key": self._name(key)}, changes=False)
-        return as_type(answer["val"], type) if answer["hit"] else None
+        return from_stored(answer["val"], type) if answer["hit"] else None
 
     @overload
     async def get_versioned(self, key: str) -> Versioned[Any]: ...
@@ -127,7 +129,7 @@ class Cache:
         answer = await self._ask("cache.get", {"key": self._name(key)}, changes=False)
         if not answer["hit"]:
             return Versioned(None, 0)
-        return Versioned(as_type(answer["val"], type), int(answer["version"]))
+        return Versioned(from_stored(answer["val"], type), int(answer["version"]))
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Returns the keys that exist and their values. Each value is current, but the result is not a snapshot."""
@@ -135,7 +137,8 @@ class Cache:
         found: dict[str, Any] = {}
         for first in range(0, len(wanted), 1_000):
             answer = await self._ask("cache.mget", {"keys": wanted[first : first + 1_000]}, changes=False)
-            found |= {each["key"].removeprefix(self._prefix): each["val"] for each in answer["items"] if each["hit"]}
+            hits = (each for each in answer["items"] if each["hit"])
+            found |= {each["key"].removeprefix(self._prefix): from_stored(each["val"]) for each in hits}
         return found
 
     async def put(
@@ -151,7 +154,7 @@ class Cache:
         """Writes a value. After this call returns, no node serves the previous value.
 
         Args:
-            value: any JSON-serializable value, including dataclasses, dates, `msgspec.Struct` and pydantic models.
+            value: bytes, or a value with a JSON form, including dataclasses, `msgspec.Struct` and pydantic models.
             ttl: seconds until the value expires.
             tags: labels for deleting many values at once with `invalidate`.
             if_version: write only if the key has this version. 0 means that the key must be absent.
@@ -163,9 +166,10 @@ class Cache:
 
         Raises:
             VersionMismatch: the current version differs from `if_version`.
+            TypeError: the value has no JSON form, or has bytes in a list or a dict.
             ValueError: the value contains NaN or infinity.
         """
-        body = {"key": self._written(key), "val": value, **_option_fields(ttl, tags, evictable)}
+        body = self._item(key, value, _option_fields(ttl, tags, evictable))
         if if_version is not None:
             body["if_version"] = if_version
         ask = self._ask if evictable is None else self._ask_with_evictable
@@ -181,8 +185,8 @@ class Cache:
     ) -> None:
         """Writes several values like `put`. Each batch of up to 1,000 values or 512 KiB is written atomically."""
         common = _option_fields(ttl, tags, evictable)
-        items = ({"key": self._written(key), "val": value, **common} for key, value in values.items())
-        for batch in batches(items):
+        items = (self._item(key, value, common) for key, value in values.items())
+        for batch in await self._batches(items):
             await self._ask_with_evictable("cache.mput", {"items": batch})
 
     async def commit(
@@ -209,7 +213,7 @@ class Cache:
         """
         common = _option_fields(ttl, tags, evictable)
         body = {
-            "items": [{"key": self._written(key), "val": value, **common} for key, value in (values or {}).items()],
+            "items": [self._item(key, value, common) for key, value in (values or {}).items()],
             "delete": [self._name(key) for key in several(delete, "delete")],
             "if_versions": {self._name(key): version for key, version in (if_versions or {}).items()},
         }
@@ -381,6 +385,12 @@ class Cache:
         """Works like `_name`, for a key that is about to be written."""
         note_write(name := self._name(key))
         return name
+
+    def _item(self, key: str, value: Any, options: Mapping[str, Any]) -> dict[str, Any]:
+        return {"key": self._written(key), "val": as_stored(value), **options}
+
+    async def _batches(self, items: Iterable[Any]) -> list[list[msgspec.Raw]]:
+        return await checked_batches(items)
 
     async def _ask(
         self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None

@@ -18,7 +18,7 @@ from .._caching.results import result_type_of
 from .._caching.unused_leases import UnusedLeases
 from .._connection.blocking_pool import FirstAttempt
 from .._threads import Portal
-from .._values import as_type
+from .._values import batches, from_stored
 from ..caches import Caching, Change, Versioned, check_kept
 from ..errors import Unavailable
 from .calls import BlockingCalls, finished
@@ -32,6 +32,9 @@ class _BlockingCache(caches.Cache):
     def __init__(self, cache: caches.Cache, calls: BlockingCalls) -> None:
         super().__init__(cache._client, cache._prefix)
         self._calls = calls
+
+    async def _batches(self, items: Iterable[Any]) -> list[list[msgspec.Raw]]:
+        return [*batches(items)]
 
     async def _ask(
         self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None
@@ -59,7 +62,7 @@ class Cache:
         """Returns the value, or None if the key is absent."""
         # Hot path: this is `caches.Cache.get` without its coroutines.
         answer = self._calls.ask("cache.get", {"key": self._cache._name(key)}, changes=False)
-        return as_type(answer["val"], type) if answer["hit"] else None
+        return from_stored(answer["val"], type) if answer["hit"] else None
 
     @overload
     def get_versioned(self, key: str) -> Versioned[Any]: ...
