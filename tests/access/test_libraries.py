@@ -59,6 +59,23 @@ async def test_slow_fill_is_awaited_because_the_probe_uses_the_prefix(site, capl
         assert (await asyncio.gather(*calls), len(loads), caplog.messages) == ([1, 1], 1, [])
 
 
+async def test_cached_function_runs_uncached_only_if_it_needs_a_foreign_key_tag(site):
+    runs = []
+
+    async def load(name):
+        runs.append(name)
+
+    async with mufakat.connect(site.url, token=LIMITED.secret) as client:
+        cache = client.cache(prefix=SECOND)
+        generated, written = cache.cached(ignore=["runs"])(load), cache.cached(key="limited:{name}")(load)
+
+        for _ in range(2):
+            await generated("generated"), await written("written"), await written("not:ordinary")
+
+        assert ["generated", "written", "not:ordinary", "not:ordinary"] == runs
+        assert await generated.invalidate("generated")
+
+
 async def test_foreign_tag_is_reported_and_does_not_turn_the_cache_off(site, caplog):
     async def load(key):
         return 1

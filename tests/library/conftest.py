@@ -11,6 +11,7 @@ from aiohttp import ClientSession, hdrs, web
 from click.testing import CliRunner, Result
 
 import mufakat
+from mufakat._caching import call_keys, claims
 from mufakat._connection import breaker
 from mufakat._connection.websocket import WebSocketLink
 from mufakat_cli.commands import DATA
@@ -21,6 +22,14 @@ from tests.library.paths import CallPath
 
 #: Headers that a proxy does not forward, because they apply to one connection.
 HOP_BY_HOP = {hdrs.CONNECTION, hdrs.TRANSFER_ENCODING, hdrs.CONTENT_LENGTH, hdrs.CONTENT_ENCODING, hdrs.HOST}
+
+
+@pytest.fixture(autouse=True)
+def unclaimed_templates() -> None:
+    """Lets each test use the key templates and get the warnings of `cached` as a new process would."""
+    claims._claims.clear()
+    claims._kept.clear()
+    call_keys._warn.cache_clear()
 
 
 @pytest.fixture(scope="package")

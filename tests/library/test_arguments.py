@@ -114,9 +114,9 @@ async def test_invalid_argument_raises_a_helpful_error(library, error, pattern, 
 async def test_key_template_supports_format_specs_and_conversions(other):
     cache = other.cache()
 
-    await cache.cached(key="formatted-{number:03}-{short!r}-{{}}")(load)(7, "a")
+    await cache.cached(key="formatted-{number:03}-{short!r}-{{}}")(load)(7, True)
 
-    assert await cache.get("formatted-007-'a'-{}") == 7
+    assert await cache.get("formatted-007-True-{}") == 7
 
 
 @pytest.mark.parametrize(

@@ -17,11 +17,11 @@ class Shop:
     def __init__(self, cache, **options):
         self.price, self.calls, self.during = 100, Counter(), {}
 
-        @cache.cached(key="{id}", required=True, **options)
+        @cache.cached(key="{id}", ignore=["self"], required=True, **options)
         async def net(id) -> int:
             return await self._read("net")
 
-        @cache.cached(key="{id}", required=True, **options)
+        @cache.cached(key="{id}", ignore=["self"], required=True, **options)
         async def gross(id) -> int:
             return await self._read("gross") + 1
 
@@ -79,13 +79,60 @@ async def test_unrelated_value_of_the_plain_key_is_neither_returned_nor_replaced
     assert [(100, 101), 5] == [await shop.both(key), await other.cache().get(key)]
 
 
-@pytest.mark.parametrize("count", [1, 16])
+@pytest.mark.parametrize("count", [1, 15])
 async def test_tag_invalidates_and_counts_each_value_once(other, key, count):
     shop = Shop(other.cache(), tags=[f"{key}{number}" for number in range(count)])
     await shop.both(key)
     shop.price = 200
 
     assert [2, (200, 201)] == [await other.cache().invalidate(f"{key}0"), await shop.both(key)]
+
+
+async def test_value_that_cannot_get_its_key_tag_is_not_cached(other, key, caplog):
+    shop = Shop(other.cache(), tags=[f"{key}{number}" for number in range(16)])
+    await shop.both(key)
+    shop.price = 200
+
+    assert (200, 201) == await shop.both(key)
+    assert "more than 16 tags" in caplog.text
+
+
+@pytest.mark.parametrize("how", ["delete", "put", "invalidate"])
+async def test_written_key_invalidates_the_ambiguous_calls(other, key, how):
+    cache, runs = other.cache(prefix=key), []
+
+    @cache.cached(key="file:{owner}:{path}", required=True)
+    async def read(owner: str, path: str) -> str:
+        runs.append(owner)
+        return owner
+
+    for _ in range(2):
+        assert ["a:x", "a"] * 2 == [await read(*each) for each in [("a:x", "y"), ("a", "x:y")] * 2]
+        if how == "invalidate":
+            assert await read.invalidate("a", "x:y")
+        else:
+            await (cache.delete("file:a:x:y") if how == "delete" else cache.put("file:a:x:y", "other"))
+    assert ["a:x", "a"] * 2 == runs
+
+
+async def test_invalidate_reaches_the_value_of_other_code_and_rejects_its_running_fill(other, key):
+    """The two definitions stand for two processes during a deploy."""
+    prices, during = [100], []
+
+    def define(body):
+        scope = {"__name__": "shop", "prices": prices, "during": during}
+        exec(f"async def load(id):\n    price = {body}\n    if during: await during.pop()()\n    return price", scope)
+        return other.cache(prefix=key).cached(required=True)(scope["load"])
+
+    async def change():
+        prices.append(prices[-1] + 100)
+        return await new.invalidate(7)
+
+    old, new = define("prices[-1]"), define("prices[-1] + 1")
+
+    assert [100, 101, True, 201] == [await old(7), await new(7), await change(), await new(7)]
+    during.append(change)
+    assert [300, 300, False] == [await old(7), await old(7), await new.invalidate(8)]
 
 
 @pytest.mark.parametrize("steps", ["delete", "fill delete", "delete fill", "fill delete fill"])
@@ -215,3 +262,4 @@ async def test_any_valid_key_invalidates(other, shop, id):
 async def test_argument_that_is_not_a_valid_key_is_cached(shop, id):
     assert [(100, 101)] * 2 == [await shop.both(id), await shop.both(id)]
     assert {"net": 1, "gross": 1} == shop.calls
+    assert [True, False] == [await shop.net.invalidate(id), await shop.net.invalidate(id)]

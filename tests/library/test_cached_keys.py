@@ -1,28 +1,61 @@
-"""Tests the keys of `cached`: generated keys never collide, and chosen keys stay as the program wrote them."""
+"""Tests the keys of `cached`: different calls never share a key, and ordinary keys stay as the program wrote them."""
 
 import asyncio
+import os
+import re
 import subprocess
 import sys
-from functools import partial
+import threading
+from collections import OrderedDict, deque
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from enum import StrEnum
+from functools import cache, partial, wraps
+from io import StringIO
+from pathlib import PurePosixPath
 from types import SimpleNamespace
-from typing import Any
+from typing import Annotated, Any, NewType
+from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pytest
 
 import mufakat.sync
-from mufakat._caching.key_templates import KeyTemplate
+from mufakat._caching import claims, identities
+from mufakat._caching.call_keys import CallKeys
 
-#: Values with equal text or equal hashes.
-ALIKE = [None, "None", 1, "1", 1.0, "1.0", True, "True", [1], ["1"], "[1]"]
+GENERATED = "generated"
+
+
+class Colour(StrEnum):
+    RED = "red"
+
+
+@dataclass
+class Secret:
+    text: str = field(repr=False)
+
+    def __getstate__(self):
+        return {}
 
 
 def price(a: Any, b: Any = 2) -> None:
     """A function whose name appears in the expected keys."""
 
 
-def key_of(template: str, *args: Any, function: Any = price, prefix: str = "") -> str | None:
-    key = KeyTemplate(function, template, (), prefix=prefix).key_of(args, {})
+def keys_of(function: Any, template: str | None = None, *, ignore=(), prefix: str = "") -> CallKeys:
+    return CallKeys(function, template, ignore, (), prefix=prefix)
+
+
+def name_of(keys: CallKeys, *args: Any, **options: Any) -> str | None:
+    key = keys.key_of(args, options)
     return None if key is None else key.name
+
+
+def shown(keys: CallKeys, *args: Any) -> str | None:
+    name = name_of(keys, *args)
+    return GENERATED if re.fullmatch(r"[\w.<>]+:[0-9a-f]{64}:[0-9a-f]{16}", name or "") else name
 
 
 @pytest.fixture
@@ -31,44 +64,189 @@ def threads(node, long_breaker_timeouts):
         yield client
 
 
-def test_two_blocking_functions_with_the_same_bare_template_have_their_own_values(threads):
-    cached = threads.cache().cached(key="{a}", required=True)
-    double, square = cached(lambda a: 2 * a), cached(lambda a: a * a)
+# Generated keys
 
-    assert [10, 25, 10, 25] == [double(5), square(5), double(5), square(5)]
-    assert [15, 20] == [cached(lambda a, factor=factor: factor * a)(5) for factor in (3, 4)]
+
+def different_values() -> list[Any]:
+    noon = datetime(2026, 1, 2, 12)
+    return [
+        *(None, "None", 1, "1", 1.0, "1.0", True, "True", b"1", bytearray(b"1"), 1j, Decimal(1), Decimal("1.0")),
+        *(0.0, -0.0, "\ud800", "a','b", ("a", "b"), [1], ["1"], "[1]", (1,), {1}, frozenset({1}), deque([1]), [[1]]),
+        *({"a": 1, "b": 2}, {"b": 2, "a": 1}, OrderedDict(a=1, b=2), {"a": "b"}, ["a", "b"], range(1), ...),
+        *(Colour.RED, "red", Colour, int, len, price, os, lambda: 1, lambda: 2, Secret("a"), Secret("b")),
+        *(noon, noon.date(), noon.replace(fold=1), noon.replace(tzinfo=UTC), noon.replace(tzinfo=ZoneInfo("UTC"))),
+        *(UUID(int=1), PurePosixPath("a"), PurePosixPath("b"), re.compile("a"), re.compile("a", re.IGNORECASE)),
+        *(type("Made", (), {"tenant": tenant})() for tenant in "ab"),
+    ]
+
+
+@pytest.mark.parametrize("template", [None, "{a}{b}", "price:{a}:{b}"])
+def test_different_values_have_different_keys_and_equal_values_have_one(template):
+    keys = keys_of(price, template)
+
+    names = [name_of(keys, each) for each in different_values()]
+
+    assert len(names) == len({*names} - {None})
+    assert names == [name_of(keys, b=2, a=each) for each in different_values()]
 
 
 @pytest.mark.long
-async def test_functions_and_argument_types_with_the_same_bare_template_have_their_own_values(other, threads):
-    computed = []
+def test_large_arrays_are_identified_by_all_their_numbers():
+    numpy = pytest.importorskip("numpy")
+    zeros, keys = numpy.zeros(10_000), keys_of(price)
+    changed = zeros.copy()
+    changed[5_000] = 1
 
-    @threads.cache().cached(key="{a}", required=True)
-    def blocking(a: Any) -> str:
-        computed.append(a)
-        return repr(a)
+    names = [name_of(keys, each) for each in (zeros, changed, zeros.reshape(2, -1), zeros.view("int64"))]
 
-    @other.cache().cached(key="{a}", required=True)
-    async def awaited(a: Any) -> str:
-        computed.append(a)
-        return repr(a)
+    assert [4, names[0]] == [len({*names} - {None}), name_of(keys, zeros.copy())]
 
-    assert [*map(repr, ALIKE * 2)] == [await awaited(each) for each in ALIKE] + [await awaited(a=a) for a in ALIKE]
-    assert [*map(repr, ALIKE * 2)] == await asyncio.to_thread(lambda: [*map(blocking, ALIKE * 2)])
-    assert repr(ALIKE * 2) == repr(computed), "each function computed each value once"
+
+def test_call_is_uncached_if_an_argument_has_no_value(caplog, monkeypatch):
+    monkeypatch.setattr(identities, "OBJECTS_MAX", 100)
+    keys, loop, numbers = keys_of(price), [], iter([1])
+    loop.append(loop)
+    many = [[each] for each in range(101)]
+
+    for value in object(), threading.Lock(), [StringIO()], numbers, loop, many, cache(lambda: 1):
+        caplog.clear()
+        assert [None, None] == [name_of(keys, value), name_of(keys, value)]
+        assert ["`a` cannot be identified" in each and "`ignore`" in each for each in caplog.messages] == [True]
+    assert [[1], GENERATED] == [[*numbers], shown(keys_of(price, ignore=["a"]), object())]
+
+
+def test_shared_parts_are_visited_once():
+    value = []
+    for _ in range(100):
+        value = [value, value]
+
+    assert GENERATED == shown(keys_of(price), value)
+
+
+def test_all_that_a_function_carries_counts_as_an_argument():
+    def closure(factor):
+        return lambda a: factor * a
+
+    def scaled(factor):
+        return wraps(price)(lambda a: factor * price(a))
+
+    def branch(is_first):
+        if is_first:
+
+            def load(a):
+                return a + 1
+        else:
+
+            def load(a):
+                return a - 1
+
+        return load
+
+    @dataclass
+    class Shop:
+        tenant: int
+
+        def __call__(self, a):
+            return self.tenant
+
+    makers = [closure, scaled, branch, Shop, lambda n: Shop(n + 2).__call__, lambda n: partial(price, b=n + 3)]
+    makers += [lambda n: partial(price, n + 5), lambda n: lambda a, factor=n: a, lambda n: closure(closure(n))]
+    makers += [lambda n: {7: n}.get]
+    names, again = ([name_of(keys_of(make(n)), 7) for make in makers for n in (0, 1)] for _ in range(2))
+
+    assert [len(names), names] == [len({*names} - {None}), again]
+
+
+async def test_recursive_closure_is_cached(other, key):
+    runs = []
+
+    @other.cache(prefix=key).cached(ignore=["runs"], required=True)
+    async def fibonacci(n: int) -> int:
+        runs.append(n)
+        return n if n < 2 else await fibonacci(n - 1) + await fibonacci(n - 2)
+
+    assert [8, [6, 5, 4, 3, 2, 1, 0]] == [await fibonacci(6), runs]
+
+
+@pytest.mark.long
+def test_key_is_the_same_in_each_process_and_names_a_script_after_its_file(tmp_path):
+    (tmp_path / "shop.py").write_text(
+        "import enum, pathlib, types\n"
+        "from mufakat._caching.call_keys import CallKeys\n"
+        "class Words(frozenset): ...\n"
+        "def load(a): return a in {'x', 'y', 'z'}\n"
+        "value = [set('abcdef'), Words('abcdef'), types.SimpleNamespace(a={pathlib.Path('a')}), lambda: 1]\n"
+        "print(CallKeys(load, None, (), (), prefix='').key_of((value,), {}).name)\n"
+    )
+    run = partial(subprocess.check_output, [sys.executable, tmp_path / "shop.py"], text=True)
+
+    first, second = (run(env=os.environ | {"PYTHONHASHSEED": seed}) for seed in "12")
+
+    assert first == second and first.startswith("shop.load:")
+
+
+# Templates
+
+
+@pytest.mark.parametrize(
+    ("template", "args", "expected"),
+    [
+        ("user:{a}", (7,), "user:7"),
+        ("user:{a}", ("ann",), "user:ann"),
+        ("user:{a}", ("007",), "user:007"),
+        ("user:{a}", (None,), "user:None"),
+        ("user:{a:03}", (7,), "user:007"),
+        ("user:{a!r}", ("ann",), "user:'ann'"),
+        ("user:{a.id}", (SimpleNamespace(id=7, connection=object()),), "user:7"),
+        ("{a}-{b}", ("x",), "x-2"),
+        ("user:{a}", ("7",), GENERATED),
+        ("user:{a}", ("7:posts",), GENERATED),
+        ("user:{a[id]}", ({"id": "None"},), GENERATED),
+        ("user:{a}", (Secret("a"),), GENERATED),
+        ("user:{a:.2}", ("ann",), GENERATED),
+        ("user:{a:0{b}}", (7, 3), GENERATED),
+        ("user:{a}{b}", (1, 23), GENERATED),
+        ("{a}/{b}", ("x/y", "z"), GENERATED),
+        ("{a}/{b}", ("x", "y/z"), GENERATED),
+        ("{a}", (7,), GENERATED),
+        ("user:{a.id}", (None,), None),
+        ("user:{a}", (), None),
+    ],
+)
+def test_key_of_a_call(template, args, expected):
+    assert expected == shown(keys_of(price, template, ignore=["b"]), *args)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "ordinary", "ambiguous"),
+    [
+        (str, "7", 7),
+        ("int | None", 7, "7"),
+        (int | str, 7, "7"),
+        (Annotated[NewType("Name", str), 1], "7", 7),
+        (float, 1.5, Decimal("1.5")),
+        (UUID, UUID(int=1), str(UUID(int=1))),
+        (date, date(2026, 1, 2), "2026-01-02"),
+        (Colour, Colour.RED, "red"),
+    ],
+)
+def test_annotation_decides_which_type_has_the_written_key(annotation, ordinary, ambiguous):
+    def load(a: annotation): ...
+
+    keys = keys_of(load, "user:{a}")
+
+    assert [f"user:{ordinary}", GENERATED] == [shown(keys, ordinary), shown(keys, ambiguous)]
 
 
 @pytest.mark.parametrize(("prefix", "template"), [("", "{0}:{{id}}"), ("{0}:", "{{id}}")], ids=["text", "prefix"])
-async def test_chosen_key_can_be_read_written_deleted_and_shared(other, threads, key, prefix, template):
-    prefix, template, names = prefix.format(key), template.format(key), ["Arya", "Budi"]
+async def test_chosen_key_can_be_read_written_and_deleted(other, key, prefix, template):
+    names = ["Arya", "Budi"]
 
-    @other.cache(prefix=prefix).cached(key=template, required=True)
+    @other.cache(prefix=prefix.format(key)).cached(key=template.format(key), required=True)
     async def load(id: int) -> str:
         return names.pop(0)
 
-    shares = threads.cache(prefix=prefix).cached(key=template, required=True)(lambda id: "not shared")
-
-    assert ["Arya"] * 3 == [await load(7), await other.cache().get(f"{key}:7"), await asyncio.to_thread(shares, "7")]
+    assert ["Arya"] * 2 == [await load(7), await other.cache().get(f"{key}:7")]
     assert await other.cache().delete(f"{key}:7")
     assert "Budi" == await load(7)
     await other.cache().put(f"{key}:7", "Citra")
@@ -79,9 +257,9 @@ async def test_chosen_key_can_be_read_written_deleted_and_shared(other, threads,
 async def test_string_none_does_not_share_a_chosen_key_with_none(other, threads, key, arguments):
     @other.cache(prefix=key).cached(key="awaited:{query}", required=True)
     async def awaited(query: str | None):
-        return (query,)
+        return [query]
 
-    blocking = threads.cache(prefix=key).cached(key="blocking:{query}", required=True)(lambda query: (query,))
+    blocking = threads.cache(prefix=key).cached(key="blocking:{query}", required=True)(lambda query: [query])
 
     for query in arguments * 2:
         assert [[query], [query]] == [await awaited(query), await asyncio.to_thread(blocking, query)]
@@ -89,60 +267,66 @@ async def test_string_none_does_not_share_a_chosen_key_with_none(other, threads,
     assert {"awaited:None": [None], "blocking:None": [None]} == stored
 
 
-@pytest.mark.parametrize(
-    ("template", "args", "expected"),
-    [
-        ("{a}", (7,), f"{__name__}.price(int:'7')"),
-        ("{a}{b}", ("x",), f"{__name__}.price(str:'x',int:'2')"),
-        ("{a:0{b}}", (7, 3), f"{__name__}.price(int:'007')"),
-        ("{a.id}", (SimpleNamespace(id=None),), f"{__name__}.price(NoneType:'None')"),
-        ("user:{a}", (7,), "user:7"),
-        ("{a}-{b}", ("x",), "x-2"),
-        ("all", (7,), "all"),
-        ("user:{a!r}", ("None",), "user:'None'"),
-        ("user:{a[id]}", ({"id": "None"},), None),
-    ],
-)
-def test_key_of_a_call(template, args, expected):
-    assert expected == key_of(template, *args)
+def test_template_that_omits_a_parameter_is_refused_with_both_corrections():
+    class Shop:
+        def order(self, number): ...
+
+    with pytest.raises(ValueError, match=r"key='price:\{b\}:\{a\}', or ignore=\['a'\]"):
+        keys_of(price, "price:{b}")
+    for method in Shop.order, Shop().order:
+        with pytest.raises(ValueError, match=r"key='\{number\}:\{self.id\}', or ignore=\['self'\]"):
+            keys_of(method, "{number}")
+    with pytest.raises(ValueError, match=r"`ignore` lists `c`, .* available: a, b"):
+        keys_of(price, ignore=["c"])
+    with pytest.raises(TypeError, match=r'ignore=\["a"\]'):
+        mufakat.connect("localhost:1").cache().cached(ignore="a")
 
 
-def test_adjacent_arguments_do_not_run_together():
-    pairs = [(1, 23), (12, 3), ("a',str:'b", "c"), ("a", "b',str:'c")]
+@pytest.mark.parametrize(("prefix", "template"), [("user:", "{a}"), ("", "user:{a}"), ("us", "er:{b!r}")])
+def test_second_function_with_a_template_is_refused(prefix, template):
+    keys_of(lambda a: 1, "{a}", prefix="user:")
 
-    assert 4 == len({key_of("{a}{b}", *pair) for pair in pairs})
-
-
-def test_long_generated_keys_fit_the_limit_and_stay_distinct():
-    keys = {key_of("{a}", "x" * 250 + end) or "" for end in "ab"}
-
-    assert [71, 71] == [*map(len, keys)]
+    with pytest.raises(ValueError, match="Give it a `key` with other text, or omit `key`"):
+        keys_of(lambda a, b: 2, template, ignore=["a", "b"], prefix=prefix)
 
 
-def test_partial_functions_have_their_own_keys():
-    assert key_of("{a}", 1, function=partial(price, b=1)) != key_of("{a}", 1, function=partial(price, b=2))
+def test_function_may_be_defined_again():
+    def define(body, template="user:{a}"):
+        exec(f"def load(a): return {body}", scope := {"__name__": "shop"})
+        return keys_of(scope["load"], template)
+
+    assert ["user:7", "user:7", GENERATED] == [shown(define(body), 7) for body in ("1", "1", "2")]
 
 
-@pytest.mark.long
-def test_function_of_a_script_is_named_after_the_file(tmp_path):
-    """Otherwise all scripts would share the name `__main__`."""
-    (tmp_path / "shop.py").write_text(
-        "from mufakat._caching.key_templates import KeyTemplate\n"
-        "def load(a): ...\n"
-        "print(KeyTemplate(load, '{a}', (), prefix='').key_of((7,), {}).name)\n"
-    )
+def test_closures_share_a_written_key_only_if_they_capture_the_same_objects():
+    def define(tenant, template, **options):
+        return keys_of(lambda a: (tenant, a), template, **options)
 
-    assert "shop.load(int:'7')\n" == subprocess.check_output([sys.executable, tmp_path / "shop.py"], text=True)
+    first, second = ["ann"], ["ben"]
+
+    assert ["list:7", "list:7", GENERATED] == [shown(define(each, "list:{a}"), 7) for each in (first, first, second)]
+    assert ["lock:7", None] == [shown(define(threading.Lock(), "lock:{a}"), 7) for _ in range(2)]
+    assert ["any:7"] * 2 == [shown(define(each, "any:{a}", ignore=["tenant"]), 7) for each in ("ann", "ben")]
+    assert ["of:ann:7", "of:ben:7"] == [shown(define(each, "of:{tenant}:{a}"), 7) for each in ("ann", "ben")]
+    assert GENERATED == shown(define("ann", "name:{a}"), 7), "another process may have another name"
 
 
-@pytest.mark.parametrize(
-    ("prefix", "template", "warnings"), [("shop:", "{a}", 1), ("", "{a}/{b}", 1), ("", "a:{a}", 0), ("", "{a}", 0)]
-)
-def test_two_functions_that_share_a_chosen_template_without_a_word_cause_a_warning(
-    caplog, prefix, template, warnings
-):
-    def weight(a: int, b: int) -> None: ...
+def test_key_that_two_templates_can_have_is_ambiguous():
+    by_name, count = keys_of(lambda a: 1, "user:{a}"), keys_of(lambda: 2, "user:count")
 
-    _alive = [KeyTemplate(function, template, (), prefix=prefix) for function in (price, price, weight)]
+    def order(a: int): ...
 
-    assert warnings == caplog.text.count("weight share their cached values")
+    by_number, orders = keys_of(order, "order:{a}"), keys_of(lambda: 3, "order:count")
+
+    assert ["user:ann", GENERATED, GENERATED] == [shown(by_name, "ann"), shown(by_name, "count"), shown(count)]
+    assert ["order:7", "order:count"] == [shown(by_number, 7), shown(orders)]
+
+
+def test_templates_that_a_program_builds_use_limited_memory(monkeypatch):
+    monkeypatch.setattr(claims, "_kept", deque(maxlen=10))
+    alive = keys_of(price, "user:{a}", ignore=["b"])
+
+    for number in range(50):
+        keys_of(lambda: 1, f"user:{number}")
+
+    assert [11, 10] == [len(claims._claims), len(alive._claim.rivals)]

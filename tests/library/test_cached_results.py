@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from dataclasses import dataclass
-from datetime import date
+from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -84,6 +86,23 @@ class Row(TypedDict):
     id: int
 
 
+class Event(pydantic.BaseModel):
+    at: datetime
+
+
+@dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self):
+        self.cents *= 100
+
+
+def with_note(user: User) -> User:
+    user.note = "not a field"
+    return user
+
+
 #: The return annotation, the result, and whether it is cached.
 RESULTS = [
     ("User", User("a"), True),
@@ -111,6 +130,24 @@ RESULTS = [
     ("Renamed", Renamed(user_id=7), True),
     ("list[Anything]", [User("a")], False),
     ("Any", Item(n=1), False),
+    ("Any", (1, 2), False),
+    ("User", {"name": "a"}, False),
+    ("User", None, False),
+    ("float", 1, False),
+    ("float", -0.0, True),
+    ("dict[str, Any]", {"day": DAY}, False),
+    ("dict[str, int]", defaultdict(int, a=1), False),
+    ("list[int]", (1, 2), False),
+    ("tuple[Decimal, set[date], Colour, UUID]", (Decimal("1.50"), {DAY}, Colour.RED, UUID(int=1)), True),
+    ("list[bytes]", [b"a"], True),
+    ("bytes | User | Missing", b"a", True),
+    ("datetime", datetime(2026, 1, 2, tzinfo=timezone(timedelta(hours=2))), True),
+    ("datetime", datetime(2026, 1, 2, tzinfo=timezone(timedelta(hours=2), "EET")), False),
+    ("datetime", datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/London")), False),
+    ("Event", Event(at=datetime(2026, 1, 2, tzinfo=UTC)), True),
+    ("Price", Price(2), False),
+    ("Price", Price(0), True),
+    ("User", with_note(User("a")), False),
 ]
 
 
@@ -130,64 +167,59 @@ async def test_result_keeps_its_type(other, key, caplog, is_resolvable):
         runs = []
         function = returning(annotation, result, runs, is_resolvable=is_resolvable)
         function.__qualname__ += str(position)
-        cached = other.cache(prefix=f"{key}{position}:").cached(key="{number}")(function)
+        cached = other.cache(prefix=f"{key}{position}:").cached(key="{number}", ignore=["result"])(function)
 
-        assert [repr(await cached(number)) for number in (1, 1, 2)] == [repr(result)] * 3, annotation
+        found = [await cached(number) for number in (1, 1, 2)]
+
+        assert [(type(each), each) for each in found] == [(type(result), result)] * 3, annotation
         assert runs == ([1, 2] if is_cached else [1, 1, 2]), annotation
         # A value without a JSON form causes one warning per key.
-        has_no_json = "inf" in repr(result) or annotation == "Login"
+        has_no_json = "=inf" in repr(result) or annotation == "Login"
         assert len(caplog.records) == (0 if is_cached else 2 if has_no_json else 1), annotation
 
 
-@pytest.mark.parametrize(
-    ("annotation", "result", "expected"),
-    [
-        ("User", {"name": "a"}, User("a")),
-        ("dict[str, Any]", {"day": DAY, "colour": Colour.RED}, {"day": "2026-01-02", "colour": "red"}),
-        ("dict[str, int]", defaultdict(int, a=1), {"a": 1}),
-        ("list[int]", (1, 2), [1, 2]),
-    ],
-)
-async def test_conversion_to_the_annotated_type_stays_cached(other, key, annotation, result, expected):
-    runs = []
-    cached = other.cache(prefix=key).cached(key="k")(returning(annotation, result, runs))
+async def test_miss_returns_the_functions_own_object_and_the_key_has_its_json(other, key):
+    for number, (annotation, result, stored) in enumerate([("User", User("a"), {"name": "a"}), ("Any", b"a", b"a")]):
+        cached = other.cache(prefix=f"{key}{number}").cached(key=":{number}", ignore=["result"])(
+            returning(annotation, result, [])
+        )
 
-    assert [repr(await cached(1)), repr(await cached(1)), runs] == [repr(expected), repr(expected), [1]]
+        assert await cached(1) is result
+        assert [result, stored] == [await cached(1), await other.cache().get(f"{key}{number}:1")]
 
 
-async def test_mismatch_raises_no_error_if_an_annotation_cannot_be_resolved(other, key):
+async def test_mismatch_raises_no_error(other, key):
     for annotation, result in ("User", None), ("Row", {"id": 1, "extra": 2}):
-        function = returning(annotation, result, [], is_resolvable=False)
+        function = returning(annotation, result, [])
 
-        assert await other.cache().cached(key=key + annotation, required=True)(function)(1) == result
+        assert await other.cache().cached(key=key + annotation + "{number}", required=True)(function)(1) == result
 
 
 async def test_model_keeps_its_unset_fields_also_through_a_partial_function(other, key):
     runs = []
-    cached = other.cache().cached(key=key)(partial(returning("Item", Item(n=1), runs), 1))
+    cached = other.cache().cached(key=key, ignore=["number"])(partial(returning("Item", Item(n=1), runs), 1))
 
     assert [(await cached()).model_fields_set, (await cached()).model_fields_set, runs] == [{"number"}] * 2 + [[1]]
 
 
-async def test_object_without_a_text_of_its_own_bypasses_the_cache(other, key, caplog):
+@pytest.mark.parametrize("template", [None, "balance:{self}"])
+async def test_object_without_a_text_of_its_own_is_identified_by_its_attributes(other, key, template):
     runs = []
 
     class Account:
         def __init__(self, number):
             self.number = number
 
-        @other.cache(prefix=key).cached(key="balance:{self}")
+        @other.cache(prefix=key).cached(key=template, ignore=["runs"], required=True)
         async def balance(self):
             runs.append(self.number)
             return self.number
 
-    class Named(Account):
-        def __repr__(self):
-            return f"Named({self.number})"
+    accounts = [Account(number) for number in (1, 2, 1, 2, 1)]
 
-    assert [await Account(number).balance() for number in range(20)] == runs == [*range(20)]
-    assert ["{self.id}" in each.message for each in caplog.records] == [True]
-    assert [await Named(-1).balance(), await Named(-1).balance(), runs[20:]] == [-1, -1, [-1]]
+    assert [[1, 2, 1, 2], [1, 2]] == [[await each.balance() for each in accounts[:4]], runs]
+    assert await Account.balance.invalidate(accounts[4])
+    assert [1, [1, 2, 1]] == [await accounts[0].balance(), runs]
 
 
 async def test_tag_is_filled_and_also_kept_as_written(other, key):
@@ -208,11 +240,11 @@ async def test_tags_that_cannot_be_stored_bypass_the_cache(other, key, caplog, t
     assert [await cached(7), await cached(7), runs, len(caplog.records)] == [1, 1, [7, 7], 1]
 
 
-@pytest.mark.parametrize("template", ["invalidated:{number}", "{number}"])
+@pytest.mark.parametrize("template", ["invalidated:{number}", "{number}", None])
 async def test_invalidate_deletes_one_result(other, template):
     runs = []
 
-    @other.cache().cached(key=template)
+    @other.cache().cached(key=template, ignore=["database", "runs"])
     async def load(database, number):
         runs.append(number)
 
@@ -229,7 +261,7 @@ def test_invalidate_of_a_sync_method(node, key):
     with mufakat.sync.connect(node) as client:
 
         class Shop:
-            @client.cache(prefix=key).cached(key="{number}", required=True)
+            @client.cache(prefix=key).cached(key="{number}", ignore=["self"], required=True)
             def price(self, number=1):
                 return number
 

@@ -219,9 +219,8 @@ async def test_waiter_outlasts_a_function_that_blocks_beyond_its_timeout(node, k
 
 
 async def test_nested_call_with_the_same_key_does_not_wait(mk, key):
-    @mk.cache().cached(key=key, required=True)
-    async def inner():
-        return 7
+    def inner():
+        return mk.cache().get_or_set(key, lambda _: asyncio.sleep(0, 7), required=True)
 
     @mk.cache().cached(key=key, required=True)
     async def outer():

@@ -77,7 +77,7 @@ async def test_a_cached_function_returns_its_non_finite_result_each_time(mk, key
 
     @cache.cached(key="report", type=Report)
     async def report():
-        return {"mean": -inf}
+        return Report(-inf)
 
     for _ in range(2):
         assert isnan(await mean())

@@ -12,10 +12,10 @@ import msgspec
 
 from ._arguments import seconds, several, text
 from ._caching.cached_call import CachedCall, note_write
+from ._caching.call_keys import CallKey, CallKeys, Invalidation
 from ._caching.evictable import is_unknown_to_node, without_evictable
 from ._caching.filling import LEASE_SECONDS_MAX as LEASE_SECONDS_MAX
 from ._caching.filling import Filling
-from ._caching.key_templates import CallKey, KeyTemplate
 from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
 from ._caching.results import ResultType, result_type_of
 from ._client_base import ClientBase
@@ -270,15 +270,14 @@ class Cache:
         the cache until a background probe shows that it is available again.
 
         Args:
-            type: the type to convert the value to, such as a dataclass. The default is the return annotation of
-                `load`. Without an annotation, the value is returned as decoded JSON.
+            type: the type of the result, such as a dataclass. The default is the return annotation of `load`. A
+                result is cached only if this type restores it exactly from JSON.
             lease: seconds that `load` may take, by default and at most 300. After that, the next caller may compute
                 the value. A late result is returned but not cached, because it may be stale.
             required: raise an error if the cache is unavailable or rejects the value.
 
         Raises:
             Exception: any error from `load`. The next caller may then compute the value.
-            msgspec.ValidationError: the result of `load` does not match the type.
             MufakatError: only with `required`; see `errors`.
         """
         call = self._call_maker(ttl, lease, required)(CallKey(key, tags), result_type_of(load, type))
@@ -300,7 +299,8 @@ class Cache:
     def cached(
         self,
         *,
-        key: str,
+        key: str | None = None,
+        ignore: Sequence[str] = (),
         ttl: float | None = None,
         tags: Sequence[str] = (),
         type: Any = Any,
@@ -309,49 +309,63 @@ class Cache:
     ) -> Caching[Awaitable[bool]]:
         """Returns a decorator that caches the results of an async function::
 
-            @cache.cached(key="user:{id}", ttl=60)
-            async def load_user(id: int) -> dict[str, Any]: ...
+            @cache.cached(ttl=60)
+            async def load_user(id: int) -> User: ...
 
-        `await load_user.invalidate(7)` deletes one result. It needs only the arguments that `key` names.
+        A miss returns the function's own result, and a hit returns an equal value of the same type. If that is not
+        possible, or if an argument cannot be identified by its value, the call runs uncached with a warning.
+        `await load_user.invalidate(7)` deletes one result. It needs no ignored arguments.
 
         Args:
-            key: a `str.format` template for the cache key, filled with the function's arguments. "user:{id}" gives
-                exactly "user:7", so other code can use the key too. A call with `id="None"` is not cached, because
-                it would get the same key as `id=None`. A template with only placeholders, such as "{id}", works
-                differently if the cache has no prefix: each function and argument type then has its own value.
-                Deleting or writing the key "7" invalidates all of them.
+            key: a `str.format` template, if other code uses the key too. "user:{id}" gives "user:7". It must name
+                each parameter that is not in `ignore`. By default, the key identifies the function, its arguments
+                and the variables that it captures.
+            ignore: the parameters and captured variables on which the result does not depend, such as a connection.
             tags: labels for `invalidate`. Placeholders are filled as in `key`.
-            type: the type to convert the value to, such as a dataclass. The default is the function's return
-                annotation. Without an annotation, the value is returned as decoded JSON.
+            type: the type of the results. The default is the function's return annotation; see `get_or_set`.
             lease: seconds that the function may take; see `get_or_set`.
             required: raise an error if the cache is unavailable, instead of calling the function uncached.
 
         Raises:
-            ValueError: `key` names an argument that the function does not have.
+            ValueError: `key` and `ignore` do not match the parameters, or another function has the same `key`.
         """
-        check_kept(ttl, tags, lease)
+        keys_of = self._keys_maker(key, ignore, tags)
         call_of = self._call_maker(ttl, lease, required)
 
         def decorate(function: Callable[..., Any]) -> Any:
-            template = KeyTemplate(function, key, tags or (), prefix=self._prefix)
+            keys = keys_of(function)
 
             @functools.wraps(function)
             async def cached_function(*args: Any, **options: Any) -> Any:
-                result, name = result_type_of(function, type), template.key_of(args, options)
-                if name is None:
-                    return result.computed(await function(*args, **options)).value
-                call = call_of(name, result)
+                if (name := keys.key_of(args, options)) is None:
+                    return await function(*args, **options)
+                call = call_of(name, result_type_of(function, type))
                 with call:
                     return await Filling(self._client, call, lambda: function(*args, **options)).value()
 
             async def invalidate(*args: Any, **options: Any) -> bool:
-                name = template.name_of(args, options)
-                return name is not None and await self.delete(name)
+                return await self._invalidate_call(keys.invalidation_of(args, options))
 
             cast(Any, cached_function).invalidate = invalidate
             return cached_function
 
         return decorate
+
+    def _keys_maker(
+        self, key: str | None, ignore: Sequence[str], tags: Sequence[str]
+    ) -> Callable[[Callable[..., Any]], CallKeys]:
+        """Validates the options that do not depend on the function."""
+        return functools.partial(
+            CallKeys,
+            key=None if key is None else text(key, "key"),
+            ignore=[text(name, "ignore") for name in several(ignore, "ignore")],
+            tags=_option_fields(None, tags).get("tags", ()),
+            prefix=self._prefix,
+        )
+
+    async def _invalidate_call(self, invalidation: Invalidation) -> bool:
+        found = [await self.delete(key) for key in invalidation.keys]
+        return (invalidation.tag is not None and await self.invalidate(invalidation.tag) > 0) or any(found)
 
     async def watch(self, key: str | None = None, *, since: str | None = None) -> AsyncGenerator[Change, None]:
         """Yields future changes of one key, or of all keys under the prefix::
@@ -438,12 +452,6 @@ class _Watching:
     def _body(self) -> Mapping[str, Any]:
         self._taken = 0
         return self._what if self._position is None else {**self._what, "since": self._position}
-
-
-def check_kept(ttl: float | None, tags: Sequence[str], lease: float | None) -> None:
-    """Validates the options of `cached`. Raises `TypeError` or `ValueError`."""
-    _option_fields(ttl, tags)
-    _lease_of(lease)
 
 
 def _lease_of(lease: float | None) -> float | None:

@@ -18,9 +18,8 @@ import asyncio, os, sys, time, mufakat
 address, case, seconds = sys.argv[1], sys.argv[2], float(sys.argv[3])
 mk = mufakat.connect(address)
 
-@mk.cache().cached(key="k")
-async def inner():
-    await asyncio.sleep(seconds)
+def inner():
+    return mk.cache().get_or_set("k", lambda _: asyncio.sleep(seconds))
 
 @mk.cache().cached(key="k", tags=["t"])
 async def function():

@@ -11,22 +11,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextvars import ContextVar, Token
-from hashlib import sha256
 from math import inf
 from typing import Any
 
 from msgspec import Struct
 
+from .identities import digest
 from .results import ResultType
 
 #: How long a call inside another cached call waits for other callers.
 NESTED_WAIT_SECONDS = 30.0
 
 _running: ContextVar[tuple[CachedCall, ...]] = ContextVar("mufakat_cached_calls", default=())
-
-
-def digest(text: str) -> str:
-    return sha256(text.encode(errors="surrogatepass")).hexdigest()
 
 
 class SourceKey:
@@ -55,7 +51,7 @@ class CachedCall(Struct, eq=False):
     #: The `lease` and `required` of `Cache.get_or_set`.
     lease: float | None
     is_required: bool
-    #: The key whose changes invalidate the value; see `key_templates`.
+    #: The key whose changes invalidate the value; see `call_keys`.
     source: SourceKey | None = None
     #: How long the call may wait for other callers.
     wait_max_s: float = inf

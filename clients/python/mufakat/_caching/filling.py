@@ -31,7 +31,7 @@ from .._client_base import ClientBase
 from .._clock import now_s
 from .._connection.blocking_pool import FirstAttempt
 from .._connection.breaker import ANSWER_SECONDS
-from ..errors import MufakatError, OutcomeUnknown, Refused, Unavailable, VersionMismatch
+from ..errors import MufakatError, OutcomeUnknown, Unavailable, VersionMismatch
 from ..locks import DRIFT_SHARE
 from .cached_call import CachedCall
 from .renewing import LEASE_SECONDS, Renewal
@@ -134,7 +134,7 @@ class Filling(Generic[Value]):
                 if is_final or self._failed_fills >= FAILED_FILLS_MAX:
                     return value
                 rejected.append(value)
-        return rejected[-1] if rejected else self._in_json(await self._load())[1]
+        return rejected[-1] if rejected else await self._load()
 
     def _may_repeat(self) -> bool:
         self._repeats += 1
@@ -234,7 +234,8 @@ class Filling(Generic[Value]):
         try:
             if granted.is_renewable:
                 await renewal.start()
-            made, value = self._in_json(await self._load())
+            value = await self._load()
+            made = self._in_json(value)
         except BaseException as failure:
             is_cancelled = granted.is_renewable and isinstance(failure, asyncio.CancelledError)
             (self._unused.expire if is_cancelled else self._unused.release)(lease)
@@ -261,27 +262,31 @@ class Filling(Generic[Value]):
             raise error
         return value, True
 
-    def _in_json(self, loaded: Value) -> tuple[bytes | None, Value]:
-        """Returns the JSON to store (None if the value cannot be stored) and the value for the caller."""
-        value, encoded = self._call.result.computed(loaded)
-        if isinstance(encoded, NotRestorable):
-            self._client.refused_values.on_changed_type(self._name, encoded)
-            return None, value
-        if isinstance(encoded, bytes):
-            if self._is_required or len(encoded) <= OPTIONAL_BYTES_MAX:
-                return encoded, value
-            encoded = ValueError(
-                f"it has {len(encoded)} bytes; pass `required=True` to cache more than {OPTIONAL_BYTES_MAX} bytes"
-            )
-        if self._is_required:
-            raise encoded
-        self._client.refused_values.on_error(self._name, encoded)
-        return None, value
+    def _in_json(self, value: Value) -> bytes | None:
+        """Returns the JSON to store, or None if the value cannot be stored."""
+        try:
+            encoded = self._call.result.encode(value)
+            if len(encoded) > OPTIONAL_BYTES_MAX and not self._is_required:
+                raise ValueError(
+                    f"it has {len(encoded)} bytes; pass `required=True` to cache more than {OPTIONAL_BYTES_MAX} bytes"
+                )
+        except NotRestorable as error:
+            self._client.refused_values.on_changed_type(self._name, error)
+        except Exception as error:
+            # A model's own serializers may raise any error.
+            if self._is_required:
+                raise
+            self._client.refused_values.on_error(self._name, error)
+        else:
+            return encoded
+        return None
 
     async def _put(self, lease: int, made: bytes) -> MufakatError | None:
         """Stores the value, or returns the error. `VersionMismatch` means that the lease is no longer valid."""
+        body = {"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._call.put_fields}
         try:
-            await self._store({"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._call.put_fields})
+            # Do not wait for room in a full cache, because other callers wait for the lease.
+            await self._calls.ask("cache.put", body, final=("quota",))
         except VersionMismatch as error:
             return error
         except MufakatError as error:
@@ -292,17 +297,3 @@ class Filling(Generic[Value]):
         if self._source is not None:
             self._source.is_written_by_call = False
         return None
-
-    async def _store(self, body: Mapping[str, Any]) -> None:
-        """Sends the put. Omits the key tag if the limit of tags or the token's prefixes forbid it."""
-        # Do not wait for room in a full cache, because other callers wait for the lease.
-        put = partial(self._calls.ask, "cache.put", final=("quota",))
-        if self._source is not None:
-            try:
-                await put({**body, "tags": [*body.get("tags", ()), self._source.tag]})
-            except Refused as error:
-                if error.reason not in ("bad_request", "forbidden"):
-                    raise
-            else:
-                return
-        await put(body)

@@ -12,14 +12,14 @@ import msgspec
 from .. import caches
 from .._arguments import several
 from .._caching.cached_call import CachedCall
+from .._caching.call_keys import CallKey
 from .._caching.filling import Filling, new_read, uses_cache
-from .._caching.key_templates import CallKey, KeyTemplate
 from .._caching.results import result_type_of
 from .._caching.unused_leases import UnusedLeases
 from .._connection.blocking_pool import FirstAttempt
 from .._threads import Portal
 from .._values import batches, from_stored
-from ..caches import Caching, Change, Versioned, check_kept
+from ..caches import Caching, Change, Versioned
 from ..errors import Unavailable
 from .calls import BlockingCalls, finished
 
@@ -162,7 +162,7 @@ class Cache:
                 pass
         if self._portal.is_stopped and not call.is_required:
             # The client is closed, so compute the value without caching it, as if the cluster were unavailable.
-            return cast(Value, call.result.computed(load()).value)
+            return load()
 
         async def fill(ask: Callable[[], Awaitable[Value]]) -> Value:
             return await Filling(self._client, call, ask, first).value()
@@ -197,7 +197,8 @@ class Cache:
     def cached(
         self,
         *,
-        key: str,
+        key: str | None = None,
+        ignore: Sequence[str] = (),
         ttl: float | None = None,
         tags: Sequence[str] = (),
         type: Any = Any,
@@ -205,22 +206,20 @@ class Cache:
         required: bool = False,
     ) -> Caching[bool]:
         """Returns a decorator that caches the results of a function."""
-        check_kept(ttl, tags, lease)
+        keys_of = self._cache._keys_maker(key, ignore, tags)
         call_of = self._cache._call_maker(ttl, lease, required)
 
         def decorate(function: Callable[..., Any]) -> Any:
-            template = KeyTemplate(function, key, tags or (), prefix=self._cache._prefix)
+            keys = keys_of(function)
 
             @functools.wraps(function)
             def cached_function(*args: Any, **options: Any) -> Any:
-                result, name = result_type_of(function, type), template.key_of(args, options)
-                if name is None:
-                    return result.computed(function(*args, **options)).value
-                return self._fill(call_of(name, result), lambda: function(*args, **options))
+                if (name := keys.key_of(args, options)) is None:
+                    return function(*args, **options)
+                return self._fill(call_of(name, result_type_of(function, type)), lambda: function(*args, **options))
 
             def invalidate(*args: Any, **options: Any) -> bool:
-                name = template.name_of(args, options)
-                return name is not None and self.delete(name)
+                return finished(self._blocking._invalidate_call(keys.invalidation_of(args, options)))
 
             cast(Any, cached_function).invalidate = invalidate
             return cached_function

@@ -1,0 +1,298 @@
+"""Chooses the cache key and the tags of each call of a cached function. Two different calls never get one key.
+
+    call                       key          the value is invalidated through
+    ordinary, with a template  as written   that key
+    any other with a template  generated    the *key tag* of the key as written, which the cluster invalidates
+                                            when that key changes
+    without a template         generated    a tag, which is the key without its version
+
+A generated key is `name:arguments:version`. The last two are digests. The *version* identifies the function's code,
+because two functions can have one name. No tag contains it, so an invalidation also reaches the values of a process
+that runs other code.
+
+A template without any text or prefix, such as "{id}", is never used as written.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from types import CodeType
+from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
+
+from msgspec import Struct
+
+from .cached_call import SourceKey
+from .claims import claim
+from .functions import Captured, captured_by, layers_of, name_of, resolved, signature_of, unbound
+from .identities import Unidentified, digest, identity_of
+from .key_templates import KeyTemplate, fields_in, value_at
+
+#: A generated key shows this many characters of the function's name, and this many digits of its version.
+NAME_CHARACTERS_MAX = 80
+VERSION_DIGITS = 16
+#: The cluster's limits: the number of tags of a value, and by default the size of a tag.
+TAGS_MAX = 16
+TAG_BYTES_MAX = 256
+
+_find_control = re.compile(r"[\x00-\x1f\x7f-\x9f\ufeff\ud800-\udfff]").search
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+class CallKey(Struct, frozen=True):
+    """The cache key of one call, without the prefix, and the tags of its value."""
+
+    name: str
+    tags: Sequence[str]
+    #: The filled template, if `name` is a generated key.
+    source: SourceKey | None = None
+
+
+class Invalidation(NamedTuple):
+    """The keys to delete, without the prefix, and the tag to invalidate."""
+
+    keys: Sequence[str] = ()
+    tag: str | None = None
+
+
+class _Uncached(Exception):
+    """A call cannot use the cache. The message is the reason."""
+
+
+class CallKeys:
+    """The keys of one cached function.
+
+    Raises:
+        ValueError: `key` and `ignore` do not match the parameters, or another function has the same template.
+    """
+
+    def __init__(
+        self, given: Callable[..., Any], key: str | None, ignore: Sequence[str], tags: Sequence[str], *, prefix: str
+    ) -> None:
+        function, self._bound_args, self._bound_options = unbound(given)
+        self._prefix = prefix
+        self._signature = signature_of(function)
+        parameters = self._signature.parameters
+        is_plain = all(each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters.values())
+        #: The names of the parameters, if each takes one positional argument.
+        self._positions = tuple(parameters) if is_plain and function is given else None
+        self._layers = layers_of(function)
+        code = [_identity_of_code(each.__code__) for each in self._layers]
+        self._name = name_of(function)
+        if self._name.endswith("<lambda>"):
+            self._name += digest(code[-1])[:VERSION_DIGITS]
+        self._shown_name = re.sub(r"[^\w.<>]", "_", self._name[-NAME_CHARACTERS_MAX:], flags=re.ASCII)
+        outer = function.__qualname__.rpartition(".")[0].rpartition(".")[2]
+        is_method = outer.isidentifier() and next(iter(parameters), "") in ("self", "cls")
+        #: The class in which a method is defined, or "".
+        self._class_name = outer if is_method else ""
+        self._tags = tuple(tags)
+        self._tag_templates = [*filter(self._is_template, self._tags)]
+
+        def annotation_of(name: str) -> Any:
+            return resolved(parameters[name].annotation, function) if name in parameters else Any
+
+        self._template = None if key is None else KeyTemplate(key, annotation_of)
+        fields = [] if self._template is None else self._template.fields
+        named, captured = {each.variable for each in fields}, captured_by(self._layers)
+        self._check_names(key, named, ignore, captured)
+        #: The parameters, or parts of them, that identify a call.
+        self._paths = [each for each in parameters if each not in ignore] if key is None else [f.path for f in fields]
+        self._needed = [each for each in parameters if each in (self._paths if key is None else named)]
+        covered = named.difference(parameters)
+        self._named_captured = [each for each in captured if each.name in covered]
+        #: The further variables that identify a call.
+        self._captured = [each for each in captured if each.name not in ignore and each.name not in covered]
+        version = digest(ascii((self._name, code, key, self._paths)))
+        self._is_bare = self._may_be_written = False
+        if self._template is not None:
+            self._claim_template(self._template, prefix + (key or ""), version)
+        self._version = digest(ascii((version, [each.name for each in self._captured])))[:VERSION_DIGITS]
+        #: Concurrent calls with one key share their source key, because any of them may get the next lease.
+        self._sources: WeakValueDictionary[str, SourceKey] = WeakValueDictionary()
+
+    # Definition
+
+    def _check_names(
+        self, key: str | None, named: set[str], ignore: Sequence[str], captured: Sequence[Captured]
+    ) -> None:
+        parameters = self._signature.parameters
+        known = [*parameters, *(each.name for each in captured)]
+        for name in sorted(named.difference(known)):
+            available = ", ".join(f"{{{each}}}" for each in known) or "none"
+            raise ValueError(
+                f"`key` names {{{name}}}, but the function has no such argument; available: {available}."
+            )
+        for name in sorted({*ignore}.difference(known)):
+            available = ", ".join(known) or "none"
+            raise ValueError(
+                f"`ignore` lists `{name}`, but the function has no such argument; available: {available}."
+            )
+        omitted = [each for each in parameters if each not in named and each not in ignore]
+        if key is not None and omitted:
+            complete = key + "".join(f":{{{each}.id}}" if each == "self" else f":{{{each}}}" for each in omitted)
+            raise ValueError(
+                f"The key {key!r} of {self._name} omits {', '.join(f'`{each}`' for each in omitted)}, so different "
+                f"calls would share a result. Write key={complete!r}, or ignore={[*ignore, *omitted]!r} if the "
+                "result does not depend on that."
+            )
+
+    def _claim_template(self, template: KeyTemplate, key: str, version: str) -> None:
+        self._claim = first = claim(self._prefix, template, self._name, version, self._captured)
+        if first.function_name != self._name:
+            raise ValueError(
+                f"{self._name} has the key {key!r}, like {first.function_name}, so each would return the results of "
+                "the other. Give it a `key` with other text, or omit `key`."
+            )
+        # Most captured objects are like global variables: a connection, or a list of calls. They identify a call
+        # only if they distinguish this closure from another one.
+        self._captured = [each for each in self._captured if self._is_constant(each) or not first.has_same(each)]
+        self._is_bare = not any(first.literals)
+        self._may_be_written = not self._is_bare and not self._captured and first.version == version
+
+    def _is_constant(self, variable: Captured) -> bool:
+        """Returns True for a value such as a tenant's name. The closure of another process may have another one."""
+        if variable.user is not self._layers[-1] or not variable.content:
+            return False
+        value: Any = variable.content[0]
+        hash_method: Any = type(value).__hash__
+        has_hash = value is not None and hash_method not in (None, object.__hash__)
+        return has_hash and not callable(value) and not variable.is_assigned_by_user
+
+    def _is_template(self, tag: str) -> bool:
+        """Returns True if the tag has placeholders, and each names an argument. Any other tag is plain text."""
+        with suppress(ValueError):
+            found = fields_in(tag)
+            return bool(found) and all(each.variable in self._signature.parameters for each in found)
+        return False
+
+    # Calls
+
+    def key_of(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> CallKey | None:
+        """Returns the key for a call. Returns None if the call must not use the cache."""
+        try:
+            if self._positions is not None and len(args) == len(self._positions) and not options:
+                # `bind` would take a tenth of a hit's time.
+                variables = dict(zip(self._positions, args, strict=True))
+            else:
+                variables = self._bind(self._signature.bind, args, options)
+            tags = self._filled_tags(variables) if self._tag_templates else self._tags
+            if self._template is None:
+                call = self._call_name(variables)
+                return CallKey(f"{call}:{self._version}", _with_tag(tags, self._prefix + call))
+            text = self._filled(self._template, variables)
+            if self._is_written(self._template, variables, text):
+                return CallKey(text, tags)
+            name = f"{self._call_name(variables)}:{self._version}"
+            source = self._sources.get(name) or self._sources.setdefault(name, SourceKey(self._prefix + text))
+            return CallKey(name, _with_tag(tags, source.tag), source)
+        except Exception as error:
+            # Formatting runs the program's own code. And the function itself reports arguments that do not fit.
+            _warn(self._name, str(error) if isinstance(error, _Uncached) else f"its key cannot be built: {error!r}")
+            return None
+
+    def invalidation_of(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> Invalidation:
+        """Returns what removes the value of a call. Needs only the arguments that identify the call.
+
+        Raises:
+            TypeError: an argument is missing or unknown.
+        """
+        variables = self._bind(self._signature.bind_partial, args, options)
+        self._check_invalidated((*self._bound_args, *args), variables)
+        text = "" if self._template is None else self._filled(self._template, variables)
+        if self._template is not None and self._is_written(self._template, variables, text):
+            return Invalidation([text])
+        try:
+            calls = [self._call_name(variables)]
+        except _Uncached:
+            calls = []
+        if self._template is None:
+            return Invalidation(tag=self._prefix + calls[0] if calls else None)
+        # The key tag is not enough, because equal objects can have different texts. And another process may use the
+        # key as written.
+        keys = [f"{each}:{self._version}" for each in calls]
+        if not self._is_bare and _is_name(self._prefix + text):
+            keys.append(text)
+        return Invalidation(keys, SourceKey(self._prefix + text).tag)
+
+    def _bind(self, bind: Callable[..., Any], args: tuple[Any, ...], options: Mapping[str, Any]) -> dict[str, Any]:
+        bound = bind(*self._bound_args, *args, **{**self._bound_options, **options})
+        bound.apply_defaults()
+        variables: dict[str, Any] = bound.arguments
+        return variables
+
+    def _check_invalidated(self, args: tuple[Any, ...], variables: Mapping[str, Any]) -> None:
+        method = self._name.rpartition(".")[2]
+        if args and args[0] is not None and self._class_name:
+            classes = (args[0] if isinstance(args[0], type) else type(args[0])).__mro__
+            if all(each.__name__ != self._class_name for each in classes):
+                raise TypeError(f"`{method}.invalidate` is not bound: pass the object first, or name the arguments.")
+        for name in self._needed:
+            if name not in variables:
+                raise TypeError(f"`{method}.invalidate` needs the argument `{name}`, which is part of the key.")
+
+    def _filled(self, template: KeyTemplate, variables: dict[str, Any]) -> str:
+        """Adds the captured variables that the template names to `variables`, and fills the template."""
+        for each in self._named_captured:
+            variables[each.name] = each.cell.cell_contents
+        return template.fill(variables)
+
+    def _is_written(self, template: KeyTemplate, variables: Mapping[str, Any], text: str) -> bool:
+        return (
+            self._may_be_written
+            and template.is_ordinary(variables, text)
+            and not (self._claim.rivals and self._claim.is_contested(self._prefix + text))
+        )
+
+    def _call_name(self, variables: Mapping[str, Any]) -> str:
+        """Returns the generated key without its version."""
+        identities, name = [self._name], ""
+        try:
+            for name in self._paths:
+                identities.append(identity_of(value_at(name, variables), self._layers))
+            for each in self._captured:
+                name = each.name
+                identities.append(identity_of(each.content, self._layers))
+        except Unidentified as error:
+            raise _Uncached(
+                f"`{name}` cannot be identified by its value ({error}). Name an attribute in `key`, like "
+                f"{{{name}.id}}, or list it in `ignore` if the result does not depend on it."
+            ) from None
+        return f"{self._shown_name}:{digest(','.join(identities))}"
+
+    def _filled_tags(self, variables: Mapping[str, Any]) -> Sequence[str]:
+        """Returns the filled tags and the tags as written, because a program may invalidate either form."""
+        filled = [tag.format_map(variables) for tag in self._tag_templates]
+        if not all(map(_is_name, filled)):
+            raise _Uncached(f"a filled tag must have 1 to {TAG_BYTES_MAX} bytes, without control characters.")
+        return _checked_tags([*dict.fromkeys((*self._tags, *filled))])
+
+
+_identity_of_code: Callable[[CodeType], str] = lru_cache(1_000)(identity_of)
+
+
+def _with_tag(tags: Sequence[str], tag: str) -> Sequence[str]:
+    return _checked_tags((*tags, tag))
+
+
+def _checked_tags(tags: Sequence[str]) -> Sequence[str]:
+    if len(tags) > TAGS_MAX:
+        raise _Uncached(
+            f"it has more than {TAGS_MAX} tags. A tag with placeholders counts twice, and a generated key adds one."
+        )
+    return tags
+
+
+def _is_name(text: str) -> bool:
+    return not _find_control(text) and 0 < len(text.encode()) <= TAG_BYTES_MAX
+
+
+@lru_cache(1_000)
+def _warn(function_name: str, why: str) -> None:
+    """Logs each reason once, even if the function is defined again for each request."""
+    logger.warning("A call of %s is not cached: %s", function_name, why)

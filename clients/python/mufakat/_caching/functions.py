@@ -1,0 +1,130 @@
+"""Inspects a function: its name, its parameters, its annotations and the variables that it captures."""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import lru_cache, partial
+from pathlib import Path
+from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, NamedTuple, get_type_hints
+
+#: Maximum number of decorators that are followed. An object may have every attribute, including `__wrapped__`.
+WRAPPERS_MAX = 100
+
+
+class Unbound(NamedTuple):
+    """The function behind a bound method, a `partial` or a callable object, and the arguments that these add."""
+
+    function: Any
+    args: tuple[Any, ...]
+    options: dict[str, Any]
+
+
+class Captured(NamedTuple):
+    """A variable of an enclosing function."""
+
+    name: str
+    cell: CellType
+    #: The function that captures the variable.
+    user: Any
+
+    @property
+    def content(self) -> tuple[Any, ...]:
+        """The value as the only item, or no item if the variable is not assigned."""
+        try:
+            return (self.cell.cell_contents,)
+        except ValueError:
+            return ()
+
+    @property
+    def is_assigned_by_user(self) -> bool:
+        return self.name in _assigned_in(self.user.__code__)
+
+
+def unbound(function: Any) -> Unbound:
+    args: tuple[Any, ...] = ()
+    options: dict[str, Any] = {}
+    while True:
+        if isinstance(function, partial):
+            function, args, options = function.func, function.args + args, function.keywords | options
+        elif isinstance(function, MethodType):
+            function, args = function.__func__, (function.__self__, *args)
+        elif isinstance(function, BuiltinMethodType) and not isinstance(function.__self__, ModuleType | type | None):
+            function, args = getattr(type(function.__self__), function.__name__), (function.__self__, *args)
+        elif not hasattr(function, "__qualname__") and callable(function):
+            function, args = type(function).__call__, (function, *args)
+        else:
+            return Unbound(function, args, options)
+
+
+def layers_of(function: Any) -> list[FunctionType]:
+    """Returns the wrappers that decorators have added, and then the decorated function."""
+    layers = []
+    for _ in range(WRAPPERS_MAX):
+        # The wrapper of `cached` has no effect on the result.
+        if isinstance(function, FunctionType) and not function.__globals__.get("__name__", "").startswith("mufakat."):
+            layers.append(function)
+        if (function := getattr(function, "__wrapped__", None)) is None:
+            break
+    return layers
+
+
+def captured_by(layers: list[FunctionType]) -> list[Captured]:
+    """Omits the references from one layer to the next, and the class that `super()` needs."""
+    found = [
+        Captured(name, cell, layer)
+        for layer in layers
+        for name, cell in zip(layer.__code__.co_freevars, layer.__closure__ or (), strict=True)
+        if name != "__class__"
+    ]
+    return [each for each in found if not any(value is layer for value in each.content for layer in layers)]
+
+
+@lru_cache(1_000)
+def _assigned_in(code: CodeType) -> frozenset[str]:
+    return frozenset(each.argval for each in dis.get_instructions(code) if each.opname == "STORE_DEREF")
+
+
+def name_of(definition: Any) -> str:
+    """Returns the full name of a function or a class. It is the same in all processes."""
+    module = getattr(definition, "__module__", None)
+    if module in ("__main__", "__mp_main__"):
+        # Use the file name, because every script has the same module name.
+        module = Path(getattr(sys.modules[module], "__file__", module)).stem
+    return f"{module}.{definition.__qualname__}"
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        # By default, an annotation with a name that only type checkers import would raise an error.
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+def annotations_of(function: Callable[..., Any]) -> dict[str, Any]:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations
+
+        # `__annotations__` raises if any of them has an unknown name.
+        return get_annotations(function, format=Format.FORWARDREF)
+    return getattr(function, "__annotations__", {})
+
+
+def resolved(annotation: Any, function: Any) -> Any:
+    """Evaluates one annotation of a function. Returns `Any` if there is none, or if it cannot be evaluated."""
+    if annotation is Any or annotation is inspect.Signature.empty:
+        return Any
+    # An annotation can be any expression, and may use names that are imported only for type checkers.
+    with suppress(Exception):
+        inner = layers_of(function)[-1]
+        # A class that was defined in an outer function is found in the closure.
+        local = {each.name: value for each in captured_by([inner]) for value in each.content}
+        alone: Any = SimpleNamespace(__annotations__={"only": annotation})
+        return get_type_hints(alone, inner.__globals__, local, include_extras=True)["only"]
+    return Any

@@ -1,0 +1,144 @@
+"""Identifies Python values by a SHA-256 digest of their types and contents.
+
+A digest is the same in every process and with every hash seed. It never depends on an object's `str`, `repr`, `hash`
+or `==`, because these may omit a difference. An object describes its contents as it does for `copy` and `pickle`.
+That description is only hashed. It is never stored or loaded.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import sys
+from collections.abc import Iterable, Iterator
+from enum import Enum
+from functools import reduce
+from hashlib import sha256
+from types import CodeType, FunctionType, MethodType, ModuleType, NoneType
+from typing import Any
+
+from .functions import captured_by, layers_of, name_of
+
+#: Maximum number of collections and objects in the arguments of one call.
+OBJECTS_MAX = 100_000
+
+#: Their `ascii` is a literal, which shows the type and the exact value. `repr` depends on Python's Unicode tables.
+_LITERALS = frozenset({NoneType, bool, int, float, complex, str})
+#: The newest protocol of `__reduce_ex__` that returns the contents of an array as bytes.
+_PROTOCOL = 4
+
+
+class Unidentified(ValueError):
+    """A value has no contents that another process could compare. An example is a connection."""
+
+
+def digest(text: str) -> str:
+    return sha256(text.encode(errors="surrogatepass")).hexdigest()
+
+
+def identity_of(value: Any, callers: Iterable[FunctionType] = ()) -> str:
+    """Returns a literal or a digest. Several of these can be joined with commas without ambiguity.
+
+    Args:
+        callers: functions that are already identified. A recursive function captures itself.
+
+    Raises:
+        Unidentified: the value cannot be identified.
+    """
+    try:
+        return ascii(value) if type(value) in _LITERALS else _Walk(callers).identity_of(value)
+    except Unidentified:
+        raise
+    except Exception as error:
+        # An object's own methods describe it, and may raise any error.
+        raise Unidentified(f"{type(error).__name__}: {error}") from error
+
+
+class _Walk:
+    def __init__(self, callers: Iterable[FunctionType]) -> None:
+        #: The depth of each object that contains the current one, by its id.
+        self._open = {id(each): depth for depth, each in enumerate(callers)}
+        #: The finished objects by their ids. The reference prevents that another object gets the same id.
+        self._done: dict[int, tuple[str, Any]] = {}
+
+    def identity_of(self, value: Any) -> str:
+        kind, address = type(value), id(value)
+        if kind in _LITERALS:
+            return ascii(value)
+        if kind is bytes:
+            return "b#" + sha256(value).hexdigest()
+        if address in self._done:
+            return self._done[address][0]
+        if address in self._open:
+            if kind is FunctionType:
+                return f"^{self._open[address]}"
+            raise Unidentified(f"a {kind.__qualname__} contains itself")
+        if len(self._done) >= OBJECTS_MAX:
+            raise Unidentified(f"it has more than {OBJECTS_MAX:,} objects")
+        self._open[address] = len(self._open)
+        identity = "#" + digest(",".join(map(self.identity_of, self._parts(value))))
+        del self._open[address]
+        self._done[address] = identity, value
+        return identity
+
+    def _parts(self, value: Any) -> Iterable[Any]:
+        """Returns the name of a form, and then the contents of the value in that form."""
+        kind = type(value)
+        if kind is list or kind is tuple:
+            return kind.__name__, *value
+        if kind is dict:
+            # The order counts, because a function can see it.
+            return "dict", *value, *value.values()
+        if issubclass(kind, set | frozenset):
+            # The order of a set depends on the hash seed.
+            return "set", kind, value.__getstate__(), *sorted(map(self.identity_of, value))
+        if issubclass(kind, Enum):
+            return "member", name_of(kind), value._name_, value._value_
+        if issubclass(kind, ModuleType):
+            return "module", value.__name__
+        if kind is MethodType:
+            return "method", value.__func__, value.__self__
+        if kind is CodeType:
+            names = value.co_names, value.co_varnames, value.co_freevars
+            return "code", value.co_code, value.co_exceptiontable, value.co_consts, names
+        if kind is FunctionType or issubclass(kind, type):
+            return _definition(value)
+        return _state(value)
+
+
+def _definition(value: Any) -> Iterable[Any]:
+    """Describes a function or a class. If it is not global, its name does not tell it from others."""
+    if _is_global(value, value.__qualname__):
+        return "global", name_of(value)
+    if isinstance(value, type):
+        data = {name: each for name, each in vars(value).items() if name[0] != "_" and not hasattr(each, "__get__")}
+        return "class", name_of(value), value.__bases__, data
+    layers = layers_of(value)
+    if not layers:
+        raise Unidentified(f"{value.__qualname__} is not a function of the program")
+    if layers[0] is not value:
+        return "cached", layers[0]
+    own = [(each.__code__, each.__defaults__, each.__kwdefaults__) for each in layers]
+    return "function", name_of(value), own, [each.content for each in captured_by(layers)]
+
+
+def _state(value: Any) -> Iterable[Any]:
+    kind = type(value)
+    if kind is object:
+        raise Unidentified("a plain `object()` has no value")
+    if issubclass(kind, Iterator):
+        raise Unidentified(f"a {kind.__qualname__} is an iterator, which a hit would not advance")
+    reducer = copyreg.dispatch_table.get(kind)
+    reduced = value.__reduce_ex__(_PROTOCOL) if reducer is None else reducer(value)
+    if isinstance(reduced, str):
+        if not _is_global(value, reduced):
+            raise Unidentified(f"{reduced} is not a global name")
+        return "object", getattr(value, "__module__", None), reduced
+    # The fourth and fifth parts iterate over the items of a collection.
+    parts = [[*each] if isinstance(each, Iterator) else each for each in reduced]
+    # A class may omit attributes from its description.
+    return "state", kind, getattr(value, "__dict__", None), *parts
+
+
+def _is_global(value: Any, name: str) -> bool:
+    module = sys.modules.get(getattr(value, "__module__", "builtins"))
+    return reduce(lambda outer, part: getattr(outer, part, None), name.split("."), module) is value
