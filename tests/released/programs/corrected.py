@@ -129,6 +129,11 @@ CORRECTED: dict[str, str] = {
         for name in ("Cache.cached", "Cache.get_or_set", "sync.Cache.cached", "sync.Cache.get_or_set")
     },
     **{
+        f'{release}: .mufakat.{name}.key was "keyword-only", and is "keyword-only = None"': "It became optional."
+        for release in since("a6f0564", through="eca1a505")
+        for name in ("Cache.cached", "sync.Cache.cached")
+    },
+    **{
         f'{release}: .serve.--election-timeout-min-ms was "400", and is "600"': _HELP_ONLY
         for release in since("fc3f489", through="8ce8e026")
     },
