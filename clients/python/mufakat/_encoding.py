@@ -7,7 +7,6 @@ its fields. pydantic is not imported, because it is not a required dependency.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -97,11 +96,6 @@ def encode(value: Any, as_json: Callable[[Any], bytes] = _as_json_with_models) -
     return data
 
 
-def encode_without_models(value: Any) -> bytes:
-    """Like `encode`, but raises `TypeError` for a pydantic model."""
-    return encode(value, _as_json)
-
-
 def encode_set_fields(value: Any) -> bytes:
     """Like `encode`, but omits the fields of a pydantic model that were not set."""
     return encode(value, _as_json_with_set_fields)
@@ -123,9 +117,3 @@ def check_finite(value: Any) -> None:
             pending += item
         elif isinstance(item, float) and not isfinite(item):
             raise NotFinite(f"The value contains {item}, which JSON cannot represent. Use None or a string.")
-
-
-def decoded_with_non_finite(value: Any) -> Any:
-    """Returns the value after a JSON round trip that preserves NaN and infinity."""
-    builtins = msgspec.to_builtins(value, str_keys=True, enc_hook=msgspec.json.decode)
-    return json.loads(json.dumps(builtins))
