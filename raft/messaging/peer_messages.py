@@ -152,6 +152,10 @@ class Transport(Protocol):
         """Returns the highest log version that `peer` supports. Returns None for a disconnected peer, because it
         may restart with an older release. Also returns None if the peer's disk was replaced."""
 
+    def give_up(self, peer: NodeId) -> None:
+        """Reports that requests that were forwarded to `peer` have failed. If the network has lost them, they must
+        not arrive after its repair, because their clients may have sent newer ones through other nodes."""
+
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply: ...
 
     async def fetch_payloads(self, to: NodeId, group_id: str, listed: Sequence[Listed]) -> list[bytes | None]:

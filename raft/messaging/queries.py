@@ -69,6 +69,9 @@ class Queries:
     def send_in_turn(self, peer: NodeId, question: bytes, body: bytes) -> bool:
         return self._send(Beacon(self._core.id, peer, question, body))
 
+    def give_up(self, peer: NodeId) -> None:
+        self._transport.give_up(peer)
+
     def answer_probes(self, question: bytes, handler: Callable[[], bytes]) -> None:
         self._probes[question] = handler
 

@@ -287,6 +287,11 @@ class PeerLink:
             if is_heartbeat:
                 self._observers.round_trip(self.peer, seconds)
 
+    def give_up(self) -> None:
+        """Resets the stream if it is stalled. A stream that is only slow stays, because other requests need it."""
+        if self._stream is not None and self._stream.is_stalled:
+            self._stream.abort()
+
     def _drop(self, count: int = 1) -> None:
         self._observers.dropped(self.peer, count)
 
@@ -475,7 +480,7 @@ class PeerLink:
                 sparse_log.info("stream broke", self.peer, peer=self.peer, error=str(error))
         except asyncio.CancelledError:
             # The last messages of a node that stops may hand over its leadership.
-            outgoing.set_discarding(connection, is_on=False)
+            outgoing.set_discarding(connection, is_on=stream.is_stalled)
             raise
         finally:
             self._stream = None

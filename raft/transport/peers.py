@@ -286,6 +286,10 @@ class HttpTransport:
         link = self._links.get(peer)
         return link is not None and link.unsent_bytes > 0
 
+    def give_up(self, peer: NodeId) -> None:
+        if (link := self._links.get(peer)) is not None:
+            link.give_up()
+
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         return await self._link(to).change_members(self._group, change)
 

@@ -27,6 +27,7 @@ from functools import cache, partial
 from struct import Struct
 
 from mufakat_server.common.net.keepalive import unacknowledged_bytes
+from mufakat_server.common.net.outgoing import is_retransmitting
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
 from ..messaging.limits import LARGE_BYTES
@@ -100,6 +101,11 @@ class Stream(asyncio.Protocol):
     def unsent_bytes(self) -> int:
         """Number of bytes in this process's write buffer."""
         return self._transport.get_write_buffer_size()
+
+    @property
+    def is_stalled(self) -> bool:
+        """True while the kernel repeats data that the network has lost."""
+        return not self._transport.is_closing() and is_retransmitting(self._transport.get_extra_info("socket"))
 
     def write(self, kind: int, data: bytes | bytearray) -> None:
         """Writes a frame, even if `is_full` is set. Does nothing if the connection is closing."""
