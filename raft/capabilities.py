@@ -35,6 +35,9 @@ class ServicePeers(Protocol):
     def send_in_turn(self, peer: NodeId, question: bytes, body: bytes) -> bool:
         """Like `send_beacon`, but the message leaves with the current or next turn. `peer` must not be old."""
 
+    def give_up(self, peer: NodeId) -> None:
+        """Discards the messages to `peer` if the network has lost them. Call it when their requests have failed."""
+
     def answer_probes(self, question: bytes, handler: Callable[[], bytes]) -> None: ...
 
     def receive_beacons(self, question: bytes, handler: Callable[[NodeId, bytes], None]) -> None: ...

@@ -112,6 +112,7 @@ class RaftNode(Driver[StateMachineT]):
         self.now_ms = clock_ms
         self.disk = disk
         self._transport = transport
+        self.proposals.on_given_up = transport.give_up
         self._on_fatal = on_fatal
         self._timing = timing
         self._loop = asyncio.get_running_loop()

@@ -167,6 +167,8 @@ class Proposals:
         self._early_bytes = 0
         #: Leader: returns True if a command must wait. While this is set, the application calls `review_held`.
         self.gate: Callable[[bytes], bool] | None = None
+        #: Called with the leader when a forwarded command has failed without its reply.
+        self.on_given_up: Callable[[NodeId], None] = lambda _: None
         #: The commands that wait, oldest first, with the time of their arrival.
         self.held: list[tuple[int, Proposal | Forward]] = []
         self._last_batch = random.getrandbits(61)
@@ -331,7 +333,8 @@ class Proposals:
     def on_leader_lost(self, leader: NodeId | None = None) -> None:
         """Fails the batches forwarded to `leader`, or to any node. It is unknown whether they were appended."""
         for batch in [batch for batch, (asked, _) in self._forwarded.items() if leader in (None, asked)]:
-            _, proposals = self._forwarded.pop(batch)
+            asked, proposals = self._forwarded.pop(batch)
+            self.on_given_up(asked)
             self._fail(proposals, OutcomeUnknown("the leader was lost after the request was forwarded to it"))
 
     def on_applied(self, answers: Iterable[AppliedEntry]) -> bool:
@@ -398,6 +401,8 @@ class Proposals:
             (kept if may_wait else late).append(proposal)
         if kept:
             self._forwarded[batch] = (leader, kept)
+        if late:
+            self.on_given_up(leader)
         self._fail(late, OutcomeUnknown("the leader did not answer in time"))
 
     def fail_all(self, error: RaftError) -> None:

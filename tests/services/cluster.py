@@ -172,6 +172,9 @@ class LocalPeers(ServicePeers):
         asyncio.get_running_loop().call_soon(self._at(peer)._beacons[question], self._id, body)
         return True
 
+    def give_up(self, peer):
+        """Does nothing, because no message is lost."""
+
     def answer_probes(self, question, handler):
         self._probes[question] = handler
 

@@ -97,6 +97,9 @@ class MemoryTransport:
     def flush(self) -> None:
         """Does nothing, because `send` does not buffer."""
 
+    def give_up(self, peer: NodeId) -> None:
+        """Does nothing, because a lost message is never sent again."""
+
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         return await self._network.deliver_chunk(chunk)
 

@@ -381,3 +381,26 @@ def test_batches_wait_in_order_until_the_leader_opens_its_term(opens):
     proposals.feed_early(0)
 
     assert [reply.refused or reply.index for reply in sent] == ([3, 4] if opens else [REFUSED_NOT_LEADING] * 2)
+
+
+@pytest.mark.parametrize(
+    ("ending", "leaders"), [("timeout", ["x"]), ("lost leader", ["x"]), ("new term", ["x"]), ("no commit", [])]
+)
+async def test_transport_learns_of_each_command_that_fails_without_a_reply(ending, leaders):
+    follower, given_up = Follower(), []
+    proposals = follower.proposals
+    proposals.on_given_up = given_up.append
+    sent, future = follower.forward(b"write")
+    proposals.expire(1_799, NoLeader)
+    assert given_up == []
+
+    if ending == "lost leader":
+        proposals.on_leader_lost("x")
+    elif ending == "new term":
+        proposals.on_term_changed(10)
+        proposals.review_pause(10)
+    elif ending == "no commit":
+        proposals.on_forward_reply(ForwardReply("x", "f", sent.batch, 5, 2), 1)
+    proposals.expire(1_800, NoLeader)
+
+    assert (type(future.exception()), given_up) == (OutcomeUnknown, leaders)

@@ -240,6 +240,8 @@ class Forwarder:
         return [*(pending for applied in self._applied for pending, _ in applied.answers), *self._sent.values()]
 
     def _give_up(self, why: str) -> None:
+        if self._link is not None and self._link.unconfirmed:
+            self._node.peers.give_up(self._stalls.leader)
         for pending in self._unanswered():
             pending.fail(OutcomeUnknown(why))
         self._sent, self._applied, self._link, self._withdrawn = {}, deque(), None, []
