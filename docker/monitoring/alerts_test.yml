@@ -196,6 +196,22 @@ tests:
           - {labels: '{alertname="MufakatQueueWithoutConsumers", queue="unread"}', value: 1}
           - {labels: '{alertname="MufakatQueueWithoutConsumers", queue="paused"}', value: 1}
 
+  - name: a queue with an old dead letter gets a label in one cluster, and loses it in another
+    interval: 1m
+    input_series:
+      - {series: 'mufakat_queue_dead_letters{cluster="gets", queue="other"}', values: 1x29 0x30}
+      - {series: 'mufakat_queue_dead_lettered_total{cluster="gets", queue="other"}', values: 1x29 0x30}
+      - {series: 'mufakat_queue_dead_letters{cluster="gets", queue="old"}', values: _x30 1x30}
+      - {series: 'mufakat_queue_dead_lettered_total{cluster="gets", queue="old"}', values: _x30 1x30}
+      - {series: 'mufakat_queue_dead_letters{cluster="loses", queue="other"}', values: 0x29 1x30}
+      - {series: 'mufakat_queue_dead_lettered_total{cluster="loses", queue="other"}', values: 0x29 1x30}
+      - {series: 'mufakat_queue_dead_letters{cluster="loses", queue="old"}', values: 1x29 stale}
+      - {series: 'mufakat_queue_dead_lettered_total{cluster="loses", queue="old"}', values: 1x29 stale}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="MufakatDeadLetters"}[40m])
+        eval_time: 60m
+        exp_samples: []
+
   - name: the nodes do not name their worst queues, so the alerts name `other`
     interval: 1m
     input_series:

@@ -424,8 +424,12 @@ LOCKS_AND_QUEUES = Board(
                 "Scheduled runs that were skipped, because an earlier run was unfinished.",
                 {
                     # `other` falls when a queue is deleted or gets a label. `increase` would take that for a reset.
+                    # It rises when a queue loses its label, so it is left out while such a series is in the range.
                     "{{queue}}": "topk(10, max by (queue) (mufakat_schedule_skipped_total{@})"
-                    " - max by (queue) (min_over_time(mufakat_schedule_skipped_total{@}[rate])))"
+                    " - max by (queue) (min_over_time(mufakat_schedule_skipped_total{@}[rate]))"
+                    ' unless on (queue) (mufakat_schedule_skipped_total{@, queue="other"} and on () ('
+                    "max_over_time(mufakat_schedule_skipped_total{@}[rate]) > 0"
+                    " unless on (queue) mufakat_schedule_skipped_total{@})))"
                 },
             ),
             Panel(

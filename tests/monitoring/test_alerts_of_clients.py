@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import ExitStack
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -317,6 +318,47 @@ def test_new_dead_letter_is_named_although_other_queues_have_more_old_ones(crowd
         reject_a_message(world, "mail")
         alerts.after(1, alert("DeadLetters", queue="mail"))
         alerts.after(16)
+
+
+def test_old_dead_letters_are_not_reported_when_their_queue_gets_or_loses_a_label(crowd):
+    first, second, third, fourth, *_ = crowd
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        for queue in (first, second):
+            call(world, "/queue/push", queue=queue, payload=1)
+            call(world, "/queue/pop", queue=queue)
+        reject_a_message(world, third)
+        alerts.after(1, alert("DeadLetters", queue=third))
+        alerts.after(16)
+
+        call(world, "/queue/delete", queue=first)
+        alerts.after(2)
+
+        with patch.object(metrics, "QUEUE_LABELS_MAX", 1):
+            alerts.after(21)
+
+        # This queue has its dead letter at its first scrape, and gets a label at once.
+        reject_a_message(world, fourth)
+        call(world, "/queue/delete", queue=second)
+        alerts.after(1, alert("DeadLetters", queue=fourth))
+        alerts.after(16)
+
+
+def test_slow_consumer_is_not_missed_and_an_unread_queue_stays_reported_when_they_get_labels(crowd):
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        for queue in crowd[:2]:
+            call(world, "/queue/push", queue=queue, payload=1)
+            call(world, "/queue/pop", queue=queue)
+        for queue in ("slow", "unread") * 5:
+            call(world, "/queue/push", queue=queue, payload=1)
+        with repeating(world, lambda: post(world, "n1", "/queue/pop", queue="slow"), 9 * 60):
+            alerts.after(18.5, alert("QueueWithoutConsumers", queue="unread"))
+
+            for queue in crowd[:2]:
+                call(world, "/queue/delete", queue=queue)
+            for _ in range(12):
+                alerts.after(1, alert("QueueWithoutConsumers", queue="unread"))
 
 
 def test_hung_job_and_its_schedule_are_named_among_many_queues(crowd):

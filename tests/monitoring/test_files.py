@@ -33,6 +33,29 @@ def test_rules_handle_the_borderline_cases():
 
 
 @needs_promtool
+def test_panel_shows_no_old_skipped_runs_when_a_queue_loses_its_label(tmp_path):
+    (panel,) = (each for line in BOARDS["locks-and-queues"].lines for each in line if each.title == "Skipped runs")
+    (query,) = panel.queries.values()
+    totals = {"old": "7x4 stale", "other": "0x4 7x9 8", "skipping": "0+1x20"}
+    series = [
+        {"series": f'mufakat_schedule_skipped_total{{cluster="c", queue="{queue}"}}', "values": values}
+        for queue, values in totals.items()
+    ]
+    checks = [
+        {
+            "expr": query.replace("@", 'cluster="c"').replace("[rate]", "[150s]"),
+            "eval_time": time,
+            "exp_samples": [{"labels": f'{{queue="{queue}"}}', "value": value} for queue, value in shown.items()],
+        }
+        for time, shown in {"5m": {"skipping": 2}, "15m": {"skipping": 2, "other": 1}}.items()
+    ]
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": checks}
+    (tmp_path / "test.yml").write_text(json.dumps({"tests": [test]}))
+
+    promtool("test", "rules", tmp_path / "test.yml")
+
+
+@needs_promtool
 @pytest.mark.parametrize("topology", TOPOLOGIES)
 def test_prometheus_can_read_its_settings(topology, tmp_path):
     """The test combines the files in the same way as the compose files."""

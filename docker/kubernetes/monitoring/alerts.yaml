@@ -343,7 +343,8 @@ spec:
     - name: mufakat-services
       rules:
         # The counter also finds dead letters that are consumed or dropped at once. It needs two scrapes of the queue,
-        # so the gauge finds those that a queue has at its first scrape.
+        # so the gauge finds those that a queue has at its first scrape. A queue that gets or loses a label takes its old
+        # dead letters out of `other`, or into it. Only the nodes can then tell which ones are new.
         - alert: MufakatDeadLetters
           expr: |
             (
@@ -352,10 +353,17 @@ spec:
               or (
                 max by (cluster, queue) (mufakat_queue_dead_letters) > 0
                   unless max by (cluster, queue) (max_over_time(mufakat_queue_dead_letters[1h] offset 15m)) > 0
+                  unless on (cluster) max_over_time(mufakat_queue_dead_letters{queue="other"}[1h] offset 15m) > 0
               )
             )
             unless on (cluster, queue) (
-              mufakat_queue_dead_letters{queue="other"} and on (cluster) mufakat_worst_queue_new_dead_letters > 0
+              mufakat_queue_dead_letters{queue="other"} and on (cluster) (
+                mufakat_worst_queue_new_dead_letters > 0
+                or (
+                  max_over_time(mufakat_queue_dead_lettered_total[20m]) > 0
+                    unless on (cluster, queue) mufakat_queue_dead_lettered_total
+                )
+              )
             )
             or max by (cluster, queue) (mufakat_worst_queue_new_dead_letters) > 0
           labels: {severity: warning}
@@ -369,9 +377,14 @@ spec:
         # delivery, which `increase` therefore misses. Only `mufakat_queue_taken_total` exists for every labelled queue,
         # but releases up to 0.3.0 lack it. A node that is five minutes behind misses deliveries, so it is ignored.
         # A consumer that polls is invisible while a limit allows no delivery. `MufakatQueueLimited` reports that case.
+        # A queue that has just got its label lacks the history of its deliveries, unless the nodes found it unread.
         - alert: MufakatQueueWithoutConsumers
           expr: |
             max by (cluster, queue) (mufakat_queue_oldest_seconds{queue!="other"}) > 600
+              and on (cluster, queue) (
+                count_over_time(mufakat_queue_oldest_seconds[5m] offset 5m)
+                  or max_over_time(mufakat_worst_queue_unread_seconds[10m]) > 600
+              )
               unless sum by (cluster, queue) (mufakat_queue_consumers) > 0
               unless max by (cluster, queue) (queue_in_flight) > 0
               unless on (cluster, queue) (

@@ -84,7 +84,8 @@ class QueueMetrics:
         # A node that is cut off or replays its log sees no current deliveries, so every queue would seem unread.
         if node.is_current and node.leader != NO_NODE and node.machine.has_state:
             store = store_of(node)
-            await self._worst.scan(store, unlabelled(store), node.cluster_time_ms())
+            labelled = [each for each in islice(_used(store), QUEUE_LABELS_MAX) if each.name != OTHER_QUEUES]
+            await self._worst.scan(store, unlabelled(store), node.cluster_time_ms(), labelled)
             self._is_scanned = True
 
     def read(self, named: Collection[str]) -> Iterator[Sample]:

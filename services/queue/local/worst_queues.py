@@ -7,6 +7,9 @@ Each sample is a gauge that an alert can use without a join. So the nodes need n
 
 The state has no time of a queue's last delivery, dead letter or skipped run. A node learns these times by comparing
 the replicated counters of two scrapes. It reports only what it has seen, so a restart causes no alert.
+
+A queue can still get or lose a label, for example when an earlier queue is deleted. So the node also follows the
+counters of the labelled queues. It reports their increases only if Prometheus had no series to see them in.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -94,6 +97,8 @@ class Seen:
         #: These two have only the counters above 0.
         self.dead_letters: dict[str, Rise] = {}
         self.skipped_runs: dict[str, Rise] = {}
+        #: For each labelled queue: the time of the first scan that found it with its label.
+        self.labelled_ms: dict[str, int] = {}
         #: The limit of each candidate for the ranking of limited queues.
         self.limits: dict[str, LimitName] = {}
 
@@ -101,29 +106,34 @@ class Seen:
 class WorstQueues:
     def __init__(self, metrics: Metrics) -> None:
         self._oldest = Ranking(metrics.mufakat_worst_queue_oldest_seconds, NOTABLE_SECONDS)
+        self._new_dead_letters = Ranking(metrics.mufakat_worst_queue_new_dead_letters, 1)
+        self._blocked = Ranking(metrics.mufakat_worst_queue_blocked_seconds, NOTABLE_SECONDS)
         #: In the order of the values of `_measure`.
         self._rankings = (
             Ranking(metrics.mufakat_worst_queue_depth, NOTABLE_MESSAGES),
             Ranking(metrics.mufakat_worst_queue_in_flight, NOTABLE_MESSAGES),
             Ranking(metrics.mufakat_worst_queue_dead_letters, 1),
-            Ranking(metrics.mufakat_worst_queue_new_dead_letters, 1),
+            self._new_dead_letters,
             self._oldest,
             Ranking(metrics.mufakat_worst_queue_running_seconds, NOTABLE_SECONDS),
             Ranking(metrics.mufakat_worst_queue_unread_seconds, NOTABLE_SECONDS),
-            Ranking(metrics.mufakat_worst_queue_blocked_seconds, NOTABLE_SECONDS),
+            self._blocked,
         )
         self._limited = Ranking(metrics.mufakat_worst_queue_limited_seconds, NOTABLE_SECONDS)
         self._seen: Seen | None = None
         #: The age of the oldest ready message at the last scan.
         self.oldest_s = 0.0
 
-    async def scan(self, store: QueueStore, queues: Sequence[Queue], now_ms: int) -> None:
+    async def scan(
+        self, store: QueueStore, queues: Sequence[Queue], now_ms: int, labelled: Sequence[Queue] = ()
+    ) -> None:
         """Ranks `queues`, in slices. Only one scan may run at a time. A cancelled scan changes nothing."""
         before, seen = self._seen, Seen(now_ms)
         if before is not None and now_ms - before.now_ms > DEAD_LETTER_NEW_MS:
             # After such a gap, an increase may be old.
             before = None
         found: dict[Ranking, dict[str, float]] = {each: {} for each in (*self._rankings, self._limited)}
+        self._follow_labelled(store, labelled, before, seen, found)
         async for begin in in_slices(range(0, len(queues), SLICE_SIZE)):
             part = queues[begin : begin + SLICE_SIZE]
             names = [queue.name for queue in part]
@@ -146,6 +156,26 @@ class WorstQueues:
         if self._seen is not None:
             for name, value in self._limited.listed.items():
                 yield self._limited.family, (name, self._seen.limits[name]), value
+
+    def _follow_labelled(
+        self,
+        store: QueueStore,
+        labelled: Sequence[Queue],
+        before: Seen | None,
+        seen: Seen,
+        found: Mapping[Ranking, dict[str, float]],
+    ) -> None:
+        """Records the counters of the labelled queues in `seen`. Adds a queue to `found` if its counter's last
+        increase came before its label."""
+        for queue in labelled:
+            name = queue.name
+            since_ms = seen.now_ms if before is None else before.labelled_ms.get(name, seen.now_ms)
+            seen.labelled_ms[name] = since_ms
+            if queue.counters.dead_lettered or queue.counters.skipped_runs:
+                values = dict(zip(self._rankings, _measure(store, queue, before, seen), strict=True))
+                for ranking, rises in (self._new_dead_letters, seen.dead_letters), (self._blocked, seen.skipped_runs):
+                    if values[ranking] and rises[name].seen_ms <= since_ms:
+                        found[ranking][name] = values[ranking]
 
     def _limited_ages(
         self, store: QueueStore, oldest_s: Mapping[str, float], found: Mapping[str, float], seen: Seen

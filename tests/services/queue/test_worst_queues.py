@@ -28,10 +28,13 @@ class Scraper:
     def __init__(self, queue: Driver) -> None:
         self._queue = queue
         self.worst = WorstQueues(Metrics())
+        #: The queues that count as labelled instead.
+        self.labelled: list[str] = []
 
     async def __call__(self, metric: str) -> dict[str, float]:
         store = self._queue.machine.store
-        await self.worst.scan(store, list(store.queues.values()), self._queue.time_ms)
+        others = [queue for queue in store.queues.values() if queue.name not in self.labelled]
+        await self.worst.scan(store, others, self._queue.time_ms, [store.queues[name] for name in self.labelled])
         samples = self.worst.samples()
         wanted = f"mufakat_worst_queue_{metric}"
         return {"/".join(labels): value for family, labels, value in samples if family.name == wanted}
@@ -191,6 +194,29 @@ async def test_only_dead_letters_since_the_first_scan_are_new_and_only_for_a_whi
     queue(Delete("failing", True))
     fail(queue, "failing")
     assert await scrape("new_dead_letters") == {"failing": 1}
+
+
+async def test_old_dead_letters_are_not_new_when_their_queue_loses_its_label(queue, scrape):
+    fail(queue, "failed")
+    scrape.labelled = ["failed"]
+    await scrape("new_dead_letters")
+
+    scrape.labelled = []
+
+    assert await scrape("new_dead_letters") == {}
+
+
+async def test_labelled_queue_is_listed_only_for_the_dead_letters_from_before_its_label(queue, scrape):
+    await scrape("new_dead_letters")
+    fail(queue, "failing")
+    scrape.labelled = ["failing"]
+    for _ in range(2):
+        assert await scrape("new_dead_letters") == {"failing": 1}
+        queue.advance(MINUTE)
+
+    fail(queue, "failing")
+
+    assert await scrape("new_dead_letters") == {}
 
 
 async def test_dead_letters_are_not_new_after_a_long_time_without_a_scan(queue, scrape):
