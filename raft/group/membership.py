@@ -22,7 +22,7 @@ from ..core.membership import changed, with_member_details
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
 from ..errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
-from ..messaging.peer_messages import ADD, BIND, REMOVE, MemberChange, MemberChangeReply, Transport
+from ..messaging.peer_messages import ADD, BIND, REMOVE, REPLACE, MemberChange, MemberChangeReply, Transport
 from ..runtime.condition import Condition
 from .leadership import Leadership
 from .versions import Versions
@@ -133,7 +133,7 @@ class Membership:
                     self._versions.check(change.member, known)
                 # Check before the leadership transfer, so that a rejected change has no side effects.
                 voter_liveness.check_removal(core, wanted, after_ms=asked_ms)
-                if change.action == REMOVE and change.member == core.id and not handed_over:
+                if change.action in (REMOVE, REPLACE) and change.member == core.id and not handed_over:
                     handed_over = True
                     await self._leadership.hand_over(HANDOVER_SECONDS_MAX)
                     continue
@@ -192,9 +192,13 @@ def configuration_after(
         _check_address(current, change, addresses)
         grown = current if is_member else changed(current, add=change.member)
         return with_member_details(grown, change.member, address=change.address)
-    assert change.action == BIND
     if not is_member:
         raise ConfigurationRefused(f"{change.member} is not a member")
+    if change.action == REPLACE:
+        # This is a single-server change, because the only voter that changes is the removed one.
+        renewed = changed(changed(current, remove=change.member), add=change.member)
+        return with_member_details(renewed, change.member, address=current.address_of(change.member))
+    assert change.action == BIND
     return with_member_details(
         current, change.member, address=change.address, incarnation=change.incarnation, group_id=group_id
     )

@@ -15,12 +15,13 @@ from mufakat_server.common.settings.parsers import join_address, parse_address, 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError, TransferFailed
-from mufakat_server.raft.messaging.peer_messages import ADD, REMOVE, MemberChange
+from mufakat_server.raft.messaging.peer_messages import ADD, REMOVE, REPLACE, MemberChange
 from mufakat_server.services.base.api.answers import Answer, NotDone
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, refused, sentence_of
 from mufakat_server.services.base.api.operation import Operations, get, post
 from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.versions import REPLACE_SINCE
 
 from .groups import GroupName, GroupQuery, OneGroup, requested_groups, single_group
 
@@ -43,13 +44,23 @@ class RemoveMember(Struct, forbid_unknown_fields=True):
     group: GroupName | None = None
 
 
-class MembersBody(Struct, forbid_unknown_fields=True):
-    """Exactly one of `add` and `remove` is required."""
+class ReplaceMember(Struct, forbid_unknown_fields=True):
+    """The member whose disk is lost. It is removed and added again in one change, so it never leaves the group."""
 
-    ONE_OF: ClassVar = (("add", "remove"),)
+    id: Annotated[str, Meta(description="the id of the server")]
+    group: GroupName | None = None
+
+
+class MembersBody(Struct, forbid_unknown_fields=True):
+    """Exactly one of `add`, `remove` and `replace` is required."""
+
+    ONE_OF: ClassVar = (("add", "remove", "replace"),)
 
     add: Annotated[AddMember | None, Meta(description='`{"id", "address", "group"?}`')] = None
-    remove: Annotated[RemoveMember | None, Meta(description='`{"id", "group"?}`; give either this or `add`')] = None
+    remove: Annotated[RemoveMember | None, Meta(description='`{"id", "group"?}`')] = None
+    replace: Annotated[
+        ReplaceMember | None, Meta(description='`{"id", "group"?}`; lets a member return with an empty disk')
+    ] = None
 
 
 class Member(Struct):
@@ -105,16 +116,19 @@ async def list_members(call: Call, body: GroupQuery) -> Members:
     example={"add": {"id": "node4", "address": "10.0.0.4:8000"}},
 )
 async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotAMember:
-    """Add or remove one server."""
-    asked = body.add or body.remove
-    if asked is None or (body.add and body.remove):
-        raise bad_request("Give exactly one of `add` and `remove`.")
+    """Add, remove or replace one server."""
+    given = [each for each in (body.add, body.remove, body.replace) if each is not None]
+    if len(given) != 1:
+        raise bad_request("Give exactly one of `add`, `remove` and `replace`.")
+    (asked,) = given
     change = _change(asked, call.context.settings.client_ports)
     if change.action == ADD and not call.context.settings.cluster_secret:
         raise refused(
             "membership_refused", "Set MUFAKAT_CLUSTER_SECRET on this node first: nodes authenticate with it."
         )
     groups = requested_groups(call, asked.group)
+    if change.action == REPLACE and any(call.context.nodes[each].machine.version < REPLACE_SINCE for each in groups):
+        raise refused("membership_refused", f"`replace` needs log version {REPLACE_SINCE}. Use `remove`, then `add`.")
     changed: dict[str, bool] = {}
     for group in groups:
         try:
@@ -133,9 +147,11 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
     return MembersChanged(changed=any(changed.values()), groups=_all_described(call, groups))
 
 
-def _change(asked: AddMember | RemoveMember, ports: range) -> MemberChange:
+def _change(asked: AddMember | RemoveMember | ReplaceMember, ports: range) -> MemberChange:
     if isinstance(asked, RemoveMember):
         return MemberChange(REMOVE, _checked("remove.id", parse_node_id, asked.id))
+    if isinstance(asked, ReplaceMember):
+        return MemberChange(REPLACE, _checked("replace.id", parse_node_id, asked.id))
     address = _checked("add.address", parse_address, asked.address)
     if address[1] not in ports:
         raise bad_request(f"`add.address` must have a client port from {ports[0]} to {ports[-1]}.")

@@ -52,7 +52,7 @@ def test_commands_find_the_cluster_and_change_its_members(tmp_path):
         assert members(servers) == dict.fromkeys(FIRST, "voter")
 
 
-def test_damaged_node_is_repaired_from_its_own_environment(tmp_path):
+def test_damaged_node_is_repaired_from_its_own_environment_but_only_as_a_member(tmp_path):
     with Servers(tmp_path, groups="lock") as servers:
         servers.start(*FIRST)
         servers.wait_ready(*FIRST)
@@ -63,6 +63,14 @@ def test_damaged_node_is_repaired_from_its_own_environment(tmp_path):
         servers.wait_logs("n3", '"data is damaged')
         wait_until(lambda: (tmp_path / "n3.log").read_text().count('"serving"') == 2)
         servers.wait_ready("n1", "n2")
+
+        servers.run("n1", "member", "remove", "n3")
+        wait_until(lambda: "n3" not in members(servers) | members(servers, "n2"))
+        address = f"127.0.0.1:{servers.ports['n3']}"
+        assert f"`mufakat member add n3 {address} --group lock`" in servers.run("n3", "repair", "n3", code=1)
+        assert [*members(servers)] == ["n1", "n2"] and not [*(tmp_path / "n3").glob("*.damaged-*")]
+        servers.run("n1", "member", "add", "n3", address, "--group", "lock")
+        wait_until(lambda: "n3" in members(servers).keys() & members(servers, "n2"))
 
         assert "Restart n3" in servers.run("n3", "repair", "n3")
 

@@ -155,6 +155,8 @@ DEAD_KEPT_SINCE = 19
 COPIES_SINCE = 19
 
 # Version 20.
+#: Raft: a leader can replace a member's disk in one change (`raft.group.membership`).
+REPLACE_SINCE = 20
 #: Lock: requests with different `slots` share a semaphore, and the lowest value applies. Before, they take turns.
 MIXED_SLOTS_SINCE = 20
 

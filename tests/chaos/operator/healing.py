@@ -97,7 +97,7 @@ def _command_for(row: dict[str, Any]) -> tuple[str, ...] | None:
     if row["state"] == "removed":
         return ("stop", row["id"]) if row["id"] == ADDED else ("member", "add", row["id"])
     reasons = " ".join(row["reasons"].values())
-    if "this node does not serve the group" in reasons and "damaged" in reasons:
+    if "this node does not serve the group" in reasons and "damaged" in reasons and "none" not in _memberships(row):
         return ("repair", row["id"])
     if "not the one that is registered in the group" in reasons:
         return ("member", "remove", row["id"])

@@ -12,7 +12,7 @@ from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.errors import MembershipRefused, NoLeader, NotDone, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.group.membership import CHANGE_SECONDS_MAX
-from mufakat_server.raft.messaging.peer_messages import ADD, REMOVE, MemberChange
+from mufakat_server.raft.messaging.peer_messages import ADD, REMOVE, REPLACE, MemberChange
 from tests.helpers import eventually
 from tests.raft.node.joining_group import AdmittingGroup
 
@@ -87,6 +87,35 @@ async def test_wiped_node_is_rejected_until_it_is_removed_and_added_again(group,
 
     await eventually(lambda: node.core.is_voter and not node.condition.admission_problem)
     assert await node.propose(b"y") == 2
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+async def test_replaced_member_returns_with_an_empty_disk_and_never_leaves_the_group(group, leader, is_leader):
+    """The first change meets a running node, which may bind its old disk again. The second one meets a lost disk."""
+    node = leader if is_leader else await group.follower()
+    other = next(each for each in group.nodes.values() if each is not node)
+    await leader.propose(b"x")
+    await eventually(lambda: len(other.core.configuration.incarnations) == 3)
+    begin = other.core.log.last_index
+
+    await other.membership.change(MemberChange(REPLACE, node.id))
+    await group.crash(node.id)
+    group.wipe(node.id)
+    await other.membership.change(MemberChange(REPLACE, node.id))
+    node = group.run(node.id)
+
+    await eventually(lambda: node.core.is_voter and not node.condition.admission_problem)
+    assert await node.propose(b"y") == 2
+    history = other.core.configurations
+    assert all(node.id in history.at(index).members for index in range(begin, other.core.log.last_index + 1))
+
+
+async def test_removed_member_is_not_replaced(group, leader):
+    removed = (await group.follower()).id
+    await leader.membership.change(remove(removed))
+
+    with pytest.raises(MembershipRefused, match="not a member"):
+        await leader.membership.change(MemberChange(REPLACE, removed))
 
 
 async def test_wiped_majority_creates_no_new_group_while_a_survivor_responds(group):

@@ -1,9 +1,10 @@
 """Implements `mufakat repair`, which replaces a node's damaged data with data from the other nodes.
 
-    remove the node from its group and add it again -> move its damaged files aside -> restart it -> it catches up
+    the group forgets the node's disk -> move its damaged files aside -> restart it -> it catches up
 
 Only data that the node itself rejects as damaged is moved, and nothing is deleted. A majority of the group must be
-healthy without this node, because such a majority has every acknowledged write.
+healthy without this node, because such a majority has every acknowledged write. The node must still be a member, so
+that a repair never undoes a removal.
 
 Damaged payloads need none of these steps. The running node replaces them (`payload_repair.py`).
 """
@@ -13,7 +14,7 @@ from functools import partial
 
 from mufakat_cli.cluster_view import ClusterView
 from mufakat_cli.reports import NodeReport
-from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
+from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE, REPLACE_SINCE
 from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 
 from ..backends.backend import Backend
@@ -98,25 +99,34 @@ def _repair_remote(remote: Sequence[NodeClient], node_id: str) -> None:
 
 
 def _replace_groups(damaged: Reached, find_helper: Callable[[str], Reached]) -> None:
-    """Prepares the node to restart without its damaged groups. Changes nothing unless each of them has a helper."""
+    """Prepares the node to restart without its damaged groups. Changes nothing unless each of them has a helper,
+    and has the node as a member."""
     node_id, problems = damaged.report.id, damaged.report.refused
     for group, problem in problems.items():
         echo(f"{node_id}, group {group}: {problem}")
     helpers = {group: find_helper(group) for group in problems}
-    for group, (client, report) in helpers.items():
-        # A group rejects a known member whose data was replaced, so remove the node and add it again.
-        known = (report.addresses, damaged.report.initial_members, damaged.report.added_nodes)
-        address = next(filter(None, (each.get(node_id) for each in known)), str(damaged.client))
-        removal = {"remove": {"id": node_id, "group": group}}
-        if not client.ask("/admin/members", removal, accepted="not_a_member")["ok"]:
-            echo(
-                f"Note: {node_id} was no member of {group}, as after an interrupted repair. If you have removed it "
-                f"on purpose, run `mufakat member remove {node_id} --group {group}` again afterwards."
+    for group, (_, report) in helpers.items():
+        if node_id not in (*report.groups[group].voters, *report.groups[group].learners):
+            raise ClusterError(
+                f"Nothing was changed: {node_id} is no member of {group}. If it should be one, run `mufakat member "
+                f"add {node_id} {_address_of(damaged, report)} --group {group}`, and repeat the repair."
             )
-        client.ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
+    for group, (client, report) in helpers.items():
+        member = {"id": node_id, "group": group}
+        # A group rejects a known member whose data was replaced, so it must forget the old disk.
+        if report.groups[group].version >= REPLACE_SINCE:
+            client.ask("/admin/members", {"replace": member})
+        else:
+            client.ask("/admin/members", {"remove": member})
+            client.ask("/admin/members", {"add": {**member, "address": _address_of(damaged, report)}})
         echo(f"{node_id} was added to {group} again.")
     for group, aside in damaged.client.ask("/admin/repair", {})["put_aside"].items():
         echo(f"The damaged files of {group} are kept in {aside}.")
+
+
+def _address_of(damaged: Reached, helper: NodeReport) -> str:
+    known = (helper.addresses, damaged.report.initial_members, damaged.report.added_nodes)
+    return next(filter(None, (each.get(damaged.report.id) for each in known)), str(damaged.client))
 
 
 def _remote_helper(nodes: Mapping[str, Reached], node_id: str, group: str) -> Reached:
