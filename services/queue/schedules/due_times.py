@@ -12,7 +12,6 @@ All times are Unix time in milliseconds.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from datetime import timedelta
 from functools import lru_cache
 from typing import Protocol
 from zoneinfo import ZoneInfo
@@ -90,9 +89,10 @@ class Cron:
     def _search(self, time_ms: int) -> int | None:
         start = Moment.fromtimestamp(time_ms // 1000, self._zone)
         # If the clock will soon jump back, local times before `start` occur again.
-        repeated = timedelta(milliseconds=_ms(start.replace(fold=1)) - _ms(start))
+        offset, next_offset = start.utcoffset(), start.replace(fold=1).utcoffset()
+        assert offset is not None and next_offset is not None
         # Move the search instead of creating one, because parsing takes several times longer than searching.
-        self._matches.dt = start.replace(tzinfo=None, fold=0) - repeated
+        self._matches.dt = start.replace(tzinfo=None, fold=0) - (offset - next_offset)
         found: list[int] = []
         for local in self._matches:
             if local.year > start.year + SEARCHED_YEARS_MAX:
