@@ -67,6 +67,7 @@ _ADVICE = (
     ("`mufakat ", ""),
     ("correct MUFAKAT_NODE_ID", ""),
     ("free some space", ""),
+    ("check the MTU", "Lower the MTU, or let the firewall pass ICMP. The node then resumes without a restart."),
     ("behind", "The node catches up automatically. If the lag does not decrease, see `mufakat logs {node}`."),
     ("snapshot", "The node recovers automatically. If this takes long, see `mufakat logs {node}`."),
     ("learner", "Wait until it has caught up."),
@@ -586,13 +587,24 @@ def _elections(
         if len(terms) >= ELECTIONS_MANY and group not in partitioned:
             what = f"`{group}` had {len(terms)} elections in the last {seconds(ELECTIONS_SECONDS)}."
             why = "A node or the network is overloaded, or nodes are crashing."
-            if slow := [node for node in _overloaded(responses) if group in responses[node].groups]:
+            if blocked := _recent_step_down(view, group, terms):
+                why = f"A link that loses large packets is a likely cause: {blocked}."
+            elif slow := [node for node in _overloaded(responses) if group in responses[node].groups]:
                 why = f"The pauses of {', '.join(slow)} are a likely cause."
             elif causes := [each.id for each in view.members(group) if each.id in sick]:
                 why = f"The sickness of {', '.join(causes)} is a likely cause."
             elif any(report.partitions_allowed for report in responses.values()):
                 why += " Requested partitions and transfers also cause elections."
             yield Finding(what, f"{why} See `mufakat watch`.")
+
+
+def _recent_step_down(view: ClusterView[NodeView], group: str, terms: Collection[int]) -> str:
+    """Describes a step-down over a blocked link that has caused the election of one of `terms`, if there is one."""
+    for node in view.members(group):
+        reason = state.step_down_reason if (state := node.report_of(group)) else ""
+        if any(reason.startswith(f"in term {term - 1},") for term in terms):
+            return f"{node.id} stepped down {reason}"
+    return ""
 
 
 def _clocks(elections: NodeResponses) -> Iterator[Finding]:

@@ -44,6 +44,8 @@ class GroupReport(Struct, frozen=True):
     known: int = 0
     #: The group identity, if the node knows it.
     life: str | None = None
+    #: Why the node last gave up its leadership over a blocked link. It stays until the process ends.
+    step_down_reason: str = ""
 
     def membership_of(self, node_id: str) -> str:
         return "voter" if node_id in self.voters else "learner" if node_id in self.learners else "none"

@@ -16,6 +16,7 @@ from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
 from mufakat_cli.site import Site, view_of
 from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.admission.reasons import GROUP_EXISTS, other_disk, reverted
+from mufakat_server.raft.node import blocked_links
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.base.replicated.versions import KNOWN
 from tests.helpers import serving
@@ -215,6 +216,24 @@ def test_refused_connections_are_reported_instead_of_their_symptoms():
     refused = {**LEADERLESS, "peer_refusals": {"a": "wrong secret"}}
 
     assert findings(a=leader, c=refused) == "Connections fail from a to c, c to a: wrong secret."
+
+
+def test_node_behind_a_blocked_link_gets_advice_on_the_network():
+    why = f"no entries have arrived from a for 5 s, although small messages arrive; {blocked_links.ADVICE}"
+
+    (found,) = findings_of({"a": status(), "b": status(not_ready={"lock": why})}, {}, [], LOCAL, ["lock"])
+
+    assert why in found.what and found.advice.startswith("Lower the MTU")
+
+
+@pytest.mark.parametrize(("term", "is_cause"), [(2, True), (ELECTIONS_MANY + 7, False)])
+def test_only_a_step_down_before_one_of_the_elections_explains_them(term, is_cause):
+    former = status()
+    former["groups"]["lock"]["step_down_reason"] = f"in term {term}, no large message has reached a, c for 5 s"
+
+    (found,) = findings_of({"a": status(), "b": former}, {"a": elections(count=ELECTIONS_MANY)}, [], LOCAL, ["lock"])
+
+    assert (f"b stepped down in term {term}, no large message" in found.advice) == is_cause
 
 
 def test_wiped_node_gets_no_advice_to_wait():
