@@ -1,7 +1,7 @@
 # The targets that inject faults. The Makefile includes this file.
 
 .PHONY: sim sim-selftest sim-admission sim-shell sim-space sim-health sim-scaling sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
-.PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak sim-soak
+.PHONY: chaos-clients chaos-library chaos-network chaos-operator chaos-upgrade soak sim-soak
 .PHONY: check-history check-history-selftest check-leases
 
 ##@ faults: simulation, fuzzing, faults on real clusters
@@ -45,6 +45,9 @@ chaos-clients: $(DEV)  ## measure the pauses of Redis and SQS clients in four la
 
 chaos-library: $(DEV)  ## inject faults for two minutes while twenty programs use the library: SECONDS=n SEED=n (partitions as root)
 	$(BIN)/python -m tests.chaos.library --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
+
+chaos-network: $(DEV)  ## move addresses, stop lookups and lose large packets for ten minutes: SECONDS=n SEED=n (needs root and Go)
+	@$(BIN)/python -m tests.chaos.network $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
 
 chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minutes while clients write: SECONDS=n SEED=n
 	@$(BIN)/python -m tests.chaos.operator --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))

@@ -72,6 +72,7 @@ PARTS: dict[str, Sequence[Command]] = {
     "admission": [make("sim-admission")],
     "bugs": [make("sim-selftest"), make("sim-shell-selftest")],
     "history": [make("check-history"), make("check-history-selftest")],
+    "network": [make("chaos-network")],
     "leases": [make("check-leases")],
     "memory": [make("sim-soak")],
     "docker": [make("test-docker")],

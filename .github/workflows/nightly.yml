@@ -44,7 +44,7 @@ jobs:
       - name: Install or check the programs without which nightly tests would be skipped
         run: |
           sudo apt-get install --yes --no-install-recommends nginx-light haproxy php-cli php-predis \
-            php-illuminate-redis ruby-sidekiq spin
+            php-illuminate-redis ruby-sidekiq spin nftables
           sudo systemctl stop nginx haproxy
           sudo gem install redis-client
           sudo env "PATH=$PATH" pwsh -Version

@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,12 +21,15 @@ from bench.faults import slow_sync, wrong_clock
 from bench.faults.namespaces import Networks, NoNamespaces
 from bench.nodes import Nodes
 from tests.chaos.checkers import listed
+from tests.chaos.protocols import authorization
 
 STOP_SECONDS_MAX = 30.0
 RECOVERY_SECONDS_MAX = 120.0
 ROUND_TRIP_MS = 150
 #: This error exceeds every time to live in the workload.
 CLOCK_ERROR_SECONDS = 86_400
+#: The token of `ask`, if the nodes require one.
+ADMIN_TOKEN: ContextVar[str | None] = ContextVar("admin token", default=None)
 
 
 class Fault(NamedTuple):
@@ -58,8 +62,9 @@ def shuffled_rounds(items: Sequence[Any], chance: random.Random) -> Iterator[Any
 async def ask(nodes: Nodes, number: int, path: str, body: Any = None) -> Any:
     """Returns the response of one node, or None if it fails or has another status than 200."""
     url = "http://{}:{}".format(*nodes.addresses[number]) + path
+    method, headers = "POST" if body else "GET", authorization(ADMIN_TOKEN.get())
     try:
-        async with asyncio.timeout(30), aiohttp.request("POST" if body else "GET", url, json=body) as response:
+        async with asyncio.timeout(30), aiohttp.request(method, url, json=body, headers=headers) as response:
             return await response.json() if response.status == 200 else None
     except (aiohttp.ClientError, TimeoutError):
         return None

@@ -9,6 +9,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from itertools import count
 from typing import Any, NamedTuple
 from uuid import uuid4
@@ -34,6 +35,9 @@ MOVE_PROBABILITY = 0.02
 
 RELEASE_SCRIPT = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0"
 
+#: The token of all clients, if the nodes require one.
+TOKEN: ContextVar[str | None] = ContextVar("token", default=None)
+
 Consume = Callable[[str], None]
 
 
@@ -47,11 +51,19 @@ class Hold(NamedTuple):
     safe: Callable[[], bool]
 
 
+def authorization(token: str | None) -> dict[str, str]:
+    return {"Authorization": f"Bearer {token}"} if token else {}
+
+
+def library_client(addresses: Sequence[Address], timeout: float = CALL_SECONDS) -> mufakat.Client:
+    return mufakat.connect(["http://{}:{}".format(*each) for each in addresses], token=TOKEN.get(), timeout=timeout)
+
+
 class Library:
     queue = "library"
 
     def __init__(self, addresses: Sequence[Address]) -> None:
-        self._client = mufakat.connect(["http://{}:{}".format(*each) for each in addresses], timeout=CALL_SECONDS)
+        self._client = library_client(addresses)
         self._queue = self._client.queue(self.queue, visibility=VISIBILITY_SECONDS)
 
     async def close(self) -> None:
@@ -110,7 +122,7 @@ class Poster:
     def __init__(self, addresses: Sequence[Address]) -> None:
         self._addresses = addresses
         self._node = random.randrange(len(addresses))
-        self._session = aiohttp.ClientSession()
+        self._session = aiohttp.ClientSession(headers=authorization(TOKEN.get()))
 
     async def close(self) -> None:
         await self._session.close()
@@ -238,7 +250,9 @@ class Redis:
 
     def __init__(self, addresses: Sequence[Address]) -> None:
         options = {"socket_timeout": ATTEMPT_SECONDS, "retry": Retry(NoBackoff(), 0), "decode_responses": True}
-        self._clients = [redis.asyncio.Redis(host=host, port=port, **options) for host, port in addresses]
+        self._clients = [
+            redis.asyncio.Redis(host=host, port=port, password=TOKEN.get(), **options) for host, port in addresses
+        ]
         self._node = random.randrange(len(addresses))
 
     async def close(self) -> None:

@@ -8,7 +8,7 @@ import redis.asyncio
 import mufakat
 from bench.users import Address
 from tests.chaos.history.recording import Operation, outcome_of
-from tests.chaos.protocols import CALL_SECONDS, NoResponse, Poster, Redis
+from tests.chaos.protocols import NoResponse, Poster, Redis, library_client
 
 SWAP_SCRIPT = """
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
@@ -52,7 +52,7 @@ class LibraryCache:
     was_local = False
 
     def __init__(self, addresses: Sequence[Address]) -> None:
-        client = mufakat.connect(["http://{}:{}".format(*each) for each in addresses], timeout=CALL_SECONDS)
+        client = library_client(addresses)
         self._cache = client.cache()
         self.close = client.close
 

@@ -5,10 +5,9 @@ import time
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
-import mufakat
 from bench.users import Address
 from tests.chaos.history.recording import Caller, Operation, Recording, closing, nanoseconds, outcome_of
-from tests.chaos.protocols import Poster
+from tests.chaos.protocols import Poster, library_client
 
 QUEUES, SENDERS, CONSUMERS = 2, 4, 6
 SEND_PAUSE_SECONDS, RECEIVE_PAUSE_SECONDS = 0.08, 0.02
@@ -39,8 +38,7 @@ class QueuePrograms:
     async def finish(self) -> None:
         """Drains every queue. The model then requires that each sent message was acknowledged."""
         caller, until = Caller(self._recording, "http"), time.monotonic() + DRAIN_SECONDS_MAX
-        urls = ["http://{}:{}".format(*each) for each in self._addresses]
-        async with closing(Poster(self._addresses)) as poster, mufakat.connect(urls) as client:
+        async with closing(Poster(self._addresses)) as poster, library_client(self._addresses) as client:
             for queue in sorted(self._queues):
                 while time.monotonic() < until:
                     delivery, message_id = await _receive(caller, poster, queue, max(WAITS_SECONDS))
