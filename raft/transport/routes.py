@@ -82,6 +82,8 @@ from .stream import TEXT, Stream
 
 #: Maximum time that a POST waits for the reply of the Raft algorithm, which may need a disk write.
 REPLY_TIMEOUT_S = 1.0
+#: A peer that names no recipient is refused for this long after a stream for another node, so that it backs off.
+MISDIRECTED_S = 1.0
 CONTENT_TYPE = "application/msgpack"
 #: The `reason` of the error response for each status. Peers look only at the status.
 _REASONS = {
@@ -119,8 +121,8 @@ class PeerListener:
         self._authorizations = [f"Bearer {secret}".encode() for secret in secrets]
         #: The `(group, peer, group identity)` mismatches that were already logged.
         self._logged_mismatches: set[tuple[str, NodeId, str]] = set()
-        #: The peers whose last stream was for another node. Their next handshake is refused, so that they pause.
-        self._misdirected: set[NodeId] = set()
+        #: By peer: the `Host` of its last stream that was for another node, and the end of the refusals for it.
+        self._misdirected: dict[NodeId, tuple[str, float]] = {}
         #: Number of rejected requests and messages: wrong secret, malformed data, sender is not a member.
         self.refused = 0
 
@@ -226,8 +228,8 @@ class PeerListener:
         peer, claims = self._authenticate(request)
         if not any([self._may_stream(node, peer, claims) for node in self._nodes.values()]):
             raise self._refusal(peer)
-        if peer in self._misdirected and RECIPIENT_HEADER not in request.headers:
-            self._misdirected.remove(peer)
+        host, until_s = self._misdirected.get(peer, ("", 0.0))
+        if host == request.host and asyncio.get_running_loop().time() < until_s:
             raise self._misdirection()
         opened = web.WebSocketResponse(compress=False)
         opened.headers.update(self._peers.identity.answer_headers())
@@ -235,7 +237,7 @@ class PeerListener:
         transport = request.transport
         assert transport is not None, "the handshake has just succeeded"
         on_partial = partial(self._peers.arrivals.on_stream, peer)
-        stream = Stream(transport, partial(self._on_message, peer, claims), on_partial=on_partial)
+        stream = Stream(transport, partial(self._on_message, peer, claims, request.host), on_partial=on_partial)
         sends_group_ids = GROUP_IDS_HEADER in request.headers
         address = request.headers.get(ADDRESS_HEADER, "")
         self._peers.stream_opened(
@@ -250,7 +252,7 @@ class PeerListener:
             stream.close()
         return opened
 
-    def _on_message(self, peer: NodeId, claims: PeerClaims, kind: int, data: bytearray) -> bool:
+    def _on_message(self, peer: NodeId, claims: PeerClaims, host: str, kind: int, data: bytearray) -> bool:
         """Handles a frame from a peer's stream. Returns False to close the stream."""
         if kind == TEXT:
             claims.update(data.decode("utf-8", "replace"))
@@ -269,7 +271,7 @@ class PeerListener:
         for group, message in messages:
             if message.to != own_id:
                 self.refused += 1
-                self._misdirected.add(peer)
+                self._misdirected[peer] = host, asyncio.get_running_loop().time() + MISDIRECTED_S
                 return False
             if group == REPORTS and type(message) is Beacon:
                 if self._is_foreign(peer, claims):

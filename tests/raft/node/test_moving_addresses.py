@@ -20,6 +20,7 @@ from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, Re
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.messaging.peer_messages import Beacon, SnapshotChunk
 from mufakat_server.raft.transport import client as client_module
+from mufakat_server.raft.transport import routes
 from mufakat_server.raft.transport.codec import encode, encode_chunk
 from mufakat_server.raft.transport.identity import INCARNATIONS_HEADER, NODE_HEADER, RECIPIENT_HEADER, Identity
 from mufakat_server.raft.transport.peers import REPORTS, JoinClient, Peers
@@ -155,7 +156,10 @@ async def test_post_without_the_header_is_refused_by_its_message(network, operat
 @pytest.mark.parametrize(
     "message", [("lock", HEARTBEAT), (REPORTS, Beacon("b", "a", b"", b""))], ids=["raft", "report"]
 )
-async def test_stream_without_the_header_ends_at_its_first_message_and_the_sender_must_pause(network, message):
+async def test_stream_without_the_header_ends_at_its_first_message_and_the_sender_must_pause(
+    network, message, monkeypatch
+):
+    monkeypatch.setattr(routes, "MISDIRECTED_S", 600)
     peers = await network.run_node(OLD, "c")
     url = f"http://{OLD}:{network.port}/raft/stream"
     async with ClientSession(headers=headers_of("b", "b1")) as session:
@@ -165,9 +169,11 @@ async def test_stream_without_the_header_ends_at_its_first_message_and_the_sende
 
         assert (await opened.receive(timeout=5)).type is WSMsgType.CLOSE
         assert peers.nodes["lock"].received == []
-        with pytest.raises(WSServerHandshakeError, match="421"):
-            await session.ws_connect(url)
-        await (await session.ws_connect(url)).close()
+        for _ in range(2):
+            with pytest.raises(WSServerHandshakeError, match="421"):
+                await session.ws_connect(url)
+        # The sender's link to this node uses this node's name.
+        await (await session.ws_connect(url, headers={"Host": "c"})).close()
 
 
 @pytest.mark.parametrize(
