@@ -159,6 +159,9 @@ COPIES_SINCE = 19
 REPLACE_SINCE = 20
 #: Lock: requests with different `slots` share a semaphore, and the lowest value applies. Before, they take turns.
 MIXED_SLOTS_SINCE = 20
+#: All groups: `SetRoom.short_node` and `SetRoom.absent`. All members send reports of their space, and none proposes
+#: `ReportDisk` for its disk.
+REPORTS_SINCE = 20
 
 
 class UnknownCommand(ValueError):
