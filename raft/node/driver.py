@@ -68,7 +68,7 @@ class Driver(ABC, Generic[StateMachineT]):
         self.machine = machine
         self.condition = Condition()
         self.applier = Applier(machine, timing, start=core.log.snapshot)
-        self.proposals = Proposals(core, self.send, machine.join, random)
+        self.proposals = Proposals(core, self.send, self.give_up, machine.join, random)
         self.reads = ReadIndexClient(clock_ms, random)
         self.deadlines = Deadlines(core, clock_ms, self.has_majority, self.wake)
         self.released = ReleaseWaits(core, self._want_release)
@@ -94,6 +94,9 @@ class Driver(ABC, Generic[StateMachineT]):
     @abstractmethod
     def send(self, message: PeerMessage) -> bool:
         """Passes a message to the network. Returns False if the message was definitely not sent."""
+
+    def give_up(self, peer: NodeId) -> None:
+        """Tells the network that commands that were forwarded to `peer` have failed."""
 
     @abstractmethod
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:

@@ -112,7 +112,6 @@ class RaftNode(Driver[StateMachineT]):
         self.now_ms = clock_ms
         self.disk = disk
         self._transport = transport
-        self.proposals.on_given_up = transport.give_up
         self._on_fatal = on_fatal
         self._timing = timing
         self._loop = asyncio.get_running_loop()
@@ -612,6 +611,9 @@ class RaftNode(Driver[StateMachineT]):
             return True
         self._has_sent = True
         return self._transport.send(message)
+
+    def give_up(self, peer: NodeId) -> None:
+        self._transport.give_up(peer)
 
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:
         if persist is None:

@@ -152,11 +152,14 @@ class Proposals:
         self,
         core: RaftCore,
         send: Send,
+        give_up: Callable[[NodeId], None],
         join: Callable[[Sequence[bytes]], bytes] | None,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
         self._core = core
         self._send = send
+        #: Called with the leader when a forwarded command has failed without its reply.
+        self._give_up = give_up
         self._join = join
         #: Proposals without a log position, which are new or wait for a leader.
         self.arrived: deque[Proposal] = deque()
@@ -167,8 +170,6 @@ class Proposals:
         self._early_bytes = 0
         #: Leader: returns True if a command must wait. While this is set, the application calls `review_held`.
         self.gate: Callable[[bytes], bool] | None = None
-        #: Called with the leader when a forwarded command has failed without its reply.
-        self.on_given_up: Callable[[NodeId], None] = lambda _: None
         #: The commands that wait, oldest first, with the time of their arrival.
         self.held: list[tuple[int, Proposal | Forward]] = []
         self._last_batch = random.getrandbits(61)
@@ -334,7 +335,7 @@ class Proposals:
         """Fails the batches forwarded to `leader`, or to any node. It is unknown whether they were appended."""
         for batch in [batch for batch, (asked, _) in self._forwarded.items() if leader in (None, asked)]:
             asked, proposals = self._forwarded.pop(batch)
-            self.on_given_up(asked)
+            self._give_up(asked)
             self._fail(proposals, OutcomeUnknown("the leader was lost after the request was forwarded to it"))
 
     def on_applied(self, answers: Iterable[AppliedEntry]) -> bool:
@@ -402,7 +403,7 @@ class Proposals:
         if kept:
             self._forwarded[batch] = (leader, kept)
         if late:
-            self.on_given_up(leader)
+            self._give_up(leader)
         self._fail(late, OutcomeUnknown("the leader did not answer in time"))
 
     def fail_all(self, error: RaftError) -> None:

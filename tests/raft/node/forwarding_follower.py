@@ -18,8 +18,11 @@ class Follower:
         core = RaftCore(CoreConfig(id="f"), Configuration(voters=("f", "old", "x")), random=Random(1), now_ms=0)
         core.state.become_follower(5, leader)
         self.sent: list[Any] = []
+        self.given_up: list[str] = []
         self.is_reachable = True
-        self.proposals = Proposals(core, lambda message: (self.sent.append(message), self.is_reachable)[1], b"+".join)
+        self.proposals = Proposals(
+            core, lambda message: (self.sent.append(message), self.is_reachable)[1], self.given_up.append, b"+".join
+        )
 
     def forward(self, command: bytes) -> tuple[Forward, asyncio.Future]:
         future = asyncio.get_running_loop().create_future()

@@ -371,7 +371,7 @@ def test_batches_wait_in_order_until_the_leader_opens_its_term(opens):
     leader, sent = Replica("a", Configuration(("a", "b", "c"))), []
     leader.core.opens_late = True
     win(leader)
-    proposals = Proposals(leader.core, sent.append, b"+".join)
+    proposals = Proposals(leader.core, sent.append, pytest.fail, b"+".join)
     for batch in (1, 2):
         proposals.on_forward(Forward("b", "a", batch, (b"x",)), 0)
         proposals.feed_early(0)
@@ -387,9 +387,8 @@ def test_batches_wait_in_order_until_the_leader_opens_its_term(opens):
     ("ending", "leaders"), [("timeout", ["x"]), ("lost leader", ["x"]), ("new term", ["x"]), ("no commit", [])]
 )
 async def test_transport_learns_of_each_command_that_fails_without_a_reply(ending, leaders):
-    follower, given_up = Follower(), []
-    proposals = follower.proposals
-    proposals.on_given_up = given_up.append
+    follower = Follower()
+    proposals, given_up = follower.proposals, follower.given_up
     sent, future = follower.forward(b"write")
     proposals.expire(1_799, NoLeader)
     assert given_up == []
