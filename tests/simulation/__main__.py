@@ -11,6 +11,7 @@ from tests.simulation.core import run as core
 from tests.simulation.harness.campaign import Outcome, report_campaign
 from tests.simulation.harness.coverage import FAULTS, MEETINGS, OBSERVATIONS, SHARING, SITUATIONS
 from tests.simulation.harness.large_commits import LARGE_COMMITS
+from tests.simulation.harness.lasting_faults import LASTING_FAULTS, RARE_LASTING_FAULTS
 from tests.simulation.harness.lost_majority import LOST_MAJORITIES, RARE_LOST_MAJORITIES
 from tests.simulation.harness.payloads import DELIVERIES, PAYLOAD_PATHS, RARE_PAYLOAD_PATHS
 from tests.simulation.harness.plan import FAULT_WEIGHTS, MIXED, MODES, OUTSIDE_OF_LEASES, PAYLOADS, SERVICES, Plan
@@ -106,7 +107,8 @@ def main() -> int:
         faults = [f"fault: {kind}" for kind in FAULT_WEIGHTS if kind not in OUTSIDE_OF_LEASES]
         common, rare = [*faults, *SHARING, *(MEETINGS if group == MIXED else (*OBSERVATIONS, *LARGE_COMMITS))], ()
     else:
-        common, rare = [*common, *SHARING, *LOST_MAJORITIES], (*rare, *RARE_LOST_MAJORITIES)
+        common = [*common, *SHARING, *LASTING_FAULTS, *LOST_MAJORITIES]
+        rare = (*rare, *RARE_LASTING_FAULTS, *RARE_LOST_MAJORITIES)
     return report(partial(run_seed, left_out=skipped, group=group), common=common, rare=rare, seeds_per_process=1)
 
 

@@ -69,7 +69,8 @@ def replicas_checked(run: Run) -> Iterator[None]:
     start = RaftNode.start
 
     def observed_start(node: RaftNode) -> None:
-        run.groups[node.group].observe(node)
+        if run.world.loop.process.name not in run.world.foreign_nodes:
+            run.groups[node.group].observe(node)
         start(node)
 
     with patch.object(RaftNode, "start", observed_start):

@@ -4,15 +4,18 @@ from mufakat_server.raft.health.sickness import CAUSES
 from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from tests.simulation.clients.transaction_clients import READS
 from tests.simulation.harness.busy_host import COUNTERS
-from tests.simulation.harness.plan import BEHAVIOURS, FAULT_WEIGHTS, SICKNESSES, SPEED_FAULTS
+from tests.simulation.harness.plan import BEHAVIOURS, FAULT_WEIGHTS, NETWORK_FAULTS, SICKNESSES, SPEED_FAULTS
 from tests.simulation.mixed.jobs import POPS
 
 FAULTS: tuple[str, ...] = (
-    *(f"fault: {kind}" for kind in (*FAULT_WEIGHTS, *SPEED_FAULTS)),
+    *(f"fault: {kind}" for kind in (*FAULT_WEIGHTS, *SPEED_FAULTS, *NETWORK_FAULTS)),
     *(f"sickness: {kind}" for kind in SICKNESSES),
     "fault: wrong_verdict",
     *COUNTERS,
     "fault: a connection broke in silence",
+    "fault: a large packet was lost",
+    "fault: a lookup failed",
+    "fault: a lookup waited",
     "fault: a piece arrived in two",
     "fault: a quiet connection broke in silence",
     "fault: bytes lost and sent again",
@@ -89,6 +92,7 @@ SITUATIONS: tuple[str, ...] = (
     "deadlock told",
     "disk lost",
     "lock that nobody gives back",
+    "log: a link is blocked: this node releases its clients",
     "log: connections are rejected",
     "log: cut a torn last write",
     "log: no snapshot was taken",

@@ -16,7 +16,7 @@ from unittest.mock import patch
 from mufakat_server.raft.health import monitor
 from mufakat_server.raft.health.sickness import Sickness
 from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
-from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, Host, Link
+from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, PACKET_BYTES, Host, Link
 from mufakat_server.services.simulation.node import Node
 from tests.simulation.harness.plan import LEASES_MS, Plan
 
@@ -30,6 +30,10 @@ SLOW_DISK_S = (0.02, 0.3)
 #: Throughput of a low-bandwidth link and of a worn disk. Busy clients write more than this.
 THIN_BYTES_PER_S = 20_000
 WORN_BYTES_PER_S = 20_000
+#: Choices for the largest packet that passes a black hole. Most entries of the clients are small.
+PACKETS_BYTES = (200, 700, PACKET_BYTES)
+#: Choices for the time after which a lookup fails. It must end soon after the healing.
+LOOKUP_WAITS_S = (0.0, 2.0)
 #: Limit of open sockets for a node during the `few_descriptors` fault.
 DESCRIPTORS_FEW = 20
 
@@ -265,6 +269,35 @@ class Faults:
         clients = self._world.hosts("clients")
         pairs = [pair for client in clients for pair in ((node.host, client), (client, node.host))]
         return self._cut(pairs, f"{node.name} is cut from its clients")
+
+    def _black_hole(self) -> Undo:
+        """Loses the large packets from a node, to it, or both. Half of these faults last until the healing."""
+        random, network = self._random, self._world.network
+        node, bytes_max = random.choice((self._any, self._leader))(), random.choice(PACKETS_BYTES)
+        others = random.sample(self._others(node), k=random.randint(1, len(self._others(node))))
+        out, back = [(node.host, other) for other in others], [(other, node.host) for other in others]
+        pairs = random.choice((out, back, out + back))
+        text = f"packets of over {bytes_max} bytes are lost: " + ", ".join(f"{a.name} to {b.name}" for a, b in pairs)
+        self._tell(text)
+        for pair in pairs:
+            network.limit_packets(*pair, bytes_max)
+        repair = self._undo_by(f"no more: {text}", *(partial(network.limit_packets, *pair, 0) for pair in pairs))
+        return random.choice((repair, _nothing))
+
+    def _swapped_addresses(self) -> Undo:
+        """Restarts two nodes with each other's address. Their names follow when the fault ends."""
+        one, other = self._chosen = self._random.sample(tuple(self._world.nodes.values()), 2)
+        self._tell(f"{one.name} and {other.name} swap their addresses")
+        self._world.swap_addresses(one, other)
+        one.start()
+        other.start()
+        return self._undo_by("the names follow", self._world.update_names)
+
+    def _no_lookups(self) -> Undo:
+        where, wait_s = self._random.choice(("nodes", self._any().name)), self._random.choice(LOOKUP_WAITS_S)
+        self._tell(f"the lookups of {where} fail after {wait_s} s")
+        self._world.break_lookups(where, wait_s=wait_s)
+        return self._undo_by("lookups work again", self._world.mend_lookups)
 
     def _reset_connections(self) -> Undo:
         node = self._any()

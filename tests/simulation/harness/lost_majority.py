@@ -345,7 +345,7 @@ class LostMajority:
     def _until(self, holds: Callable[[], bool], what: str) -> None:
         self._sleep(STEP_S, unless=holds)
         if not holds():
-            self._run.fail(f"liveness: not within {STEP_S} s: {what} ({self._run._standing()})")
+            self._run.fail(f"liveness: not within {STEP_S} s: {what} ({self._run.standing()})")
             raise WorldFailed(self._run.failed)
 
     def _sleep(self, seconds: float, unless: Callable[[], bool] = bool) -> None:

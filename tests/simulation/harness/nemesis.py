@@ -23,7 +23,7 @@ RESTART_S = (0.1, 0.8)
 EXCUSE_LATE_RESPONSE = frozenset({
     "kill", "kill_leader", "stop", "stop_leader", "power_off", "power_off_all", "freeze", "freeze_leader", "suspend",
     "cut_clients", "reset_connections", "lossy", "clock_drifts", "clock_stops", "clock_jumps", "busy",
-    "few_descriptors", "lost_disk", "other_lease", "throttled",
+    "few_descriptors", "lost_disk", "other_lease", "throttled", "swapped_addresses",
 })  # fmt: skip
 AFTER_US = 3_000_000
 #: Faults that excuse a slow shutdown.

@@ -54,6 +54,9 @@ CONFINED = frozenset({
 #: Bandwidth faults, with the share of seeds that enable them, in permille. They use a separate random number
 #: generator, so they do not change the rest of a plan.
 SPEED_FAULTS = {"thin_lines": 150, "worn_disk": 150}
+#: Faults of real networks, and the share of the ordinary seeds with at least three nodes that have them. These seeds
+#: also have the phase of `tests.simulation.harness.lasting_faults`.
+NETWORK_FAULTS, REAL_NETWORK_SHARE = ("black_hole", "swapped_addresses", "no_lookups"), 0.4
 #: Share of the seeds in which all nodes are suspended together, and the choices for the length of that sleep.
 SLEEP_SHARE, SLEEPS_S = 0.2, (1.0, 3.0, 6.0)
 #: Faults that last for the whole fault phase, so that the nodes find them, and the share of the seeds with one.
@@ -237,6 +240,7 @@ class Plan(SimpleNamespace):
         self._draw_host(seed)
         self._draw_sickness(may_last=group not in MODES)
         self._draw_sharing()
+        self._draw_network(is_ordinary=not group)
 
     @property
     def all_clients(self) -> int:
@@ -378,6 +382,18 @@ class Plan(SimpleNamespace):
         self.sharing_commands = random.choice((0.0, 0.3, 1.0, 1.0)) if self.shares else 0.0
         if self.shares:
             self.settings["MUFAKAT_CACHE_SHARING_READS_MIN"] = random.choice(("1", "1", "2"))
+
+    def _draw_network(self, *, is_ordinary: bool) -> None:
+        random = Random(f"plan {self.seed}, names")
+        #: True if the nodes know each other by name, and `NETWORK_FAULTS` occur.
+        self.has_real_network = is_ordinary and self.node_count >= 3 and random.random() < REAL_NETWORK_SHARE
+        if not self.has_real_network:
+            return
+        if random.random() < 0.5:
+            self.settings["MUFAKAT_CLUSTER_ID"] = "simulated"
+        if not (self.load and self.load.is_alone):
+            weight = 1 + sum(self.faults.values()) // 4
+            self.faults = dict.fromkeys(("kill_leader", *NETWORK_FAULTS), weight) | self.faults
 
     def _draw_extras(self, seed: int) -> None:
         """Draws further choices from separate generators, so that adding one does not change the choices above."""

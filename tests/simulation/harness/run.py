@@ -8,7 +8,7 @@
     stopped   all nodes receive the stop signal and must exit cleanly
     judged    the histories of the clients are checked
 
-Some seeds continue with the phases of `tests.simulation.harness.lost_majority`.
+Some seeds continue with the phases of `lasting_faults` and `lost_majority` in `tests.simulation.harness`.
 """
 
 from __future__ import annotations
@@ -68,6 +68,7 @@ from tests.simulation.clients.transaction_clients import TransactionClient, Tran
 from tests.simulation.harness import campaign
 from tests.simulation.harness.faults import frames_lost, misjudged
 from tests.simulation.harness.large_commits import large_commits_counted
+from tests.simulation.harness.lasting_faults import run_lasting_faults
 from tests.simulation.harness.lost_majority import run_lost_majority
 from tests.simulation.harness.nemesis import RESTART_S, STOP_US_MAX, Nemesis
 from tests.simulation.harness.operator import Operator
@@ -121,7 +122,13 @@ class Run:
     def __init__(self, plan: Plan, left_out: Skipped) -> None:
         self.plan = plan
         self.left_out = left_out
-        self.world = World(plan.seed, nodes=plan.node_count, groups=plan.groups, settings=plan.settings)
+        self.world = World(
+            plan.seed,
+            nodes=plan.node_count,
+            groups=plan.groups,
+            settings=plan.settings,
+            by_name=plan.has_real_network,
+        )
         for node, lease_ms in zip(self.world.nodes.values(), plan.leases_ms, strict=False):
             node.variables["MUFAKAT_CACHE_LEASE_MS"] = lease_ms
         self.phase = "start"
@@ -202,6 +209,8 @@ class Run:
         World.on_log(self.world, process, level, event, fields)
         if " is sick: " in event:
             self.world.count(event.partition(" is ")[2])
+        if event.startswith("a link is blocked") and not self.world.cover["fault: a large packet was lost"]:
+            self.fail(f"{process} logs without a black hole: {event}: {fields.get('reason')}")
         error = fields.get("exc_info")
         if isinstance(error, BaseException):
             self.fail(f"{process} logs: {event}: {error!r}", error)
@@ -257,7 +266,7 @@ class Run:
         # A new leader needs a moment to learn that a stopped node has removed its waiters.
         self.lines.restarted_us = world.loop.now_us
         self.nemesis.stop_all()
-        self._until(lambda: not any(each.is_running for each in world.nodes.values()), STOP_S, "all nodes stop")
+        self._until(self._none_runs, STOP_S, "all nodes stop")
         check_waits(self, waits)
         self.phase = "judged"
         check_locks(self)
@@ -268,6 +277,12 @@ class Run:
         if self.mixed:
             self.mixed.check()
         self.sharing.checker.check()
+
+    def stop_when_equal(self) -> None:
+        """Ends a later phase. The replicas must converge, and the nodes must stop cleanly."""
+        self._until(self._all_equal, EQUAL_S, "all nodes hold the same")
+        self.nemesis.stop_all()
+        self._until(self._none_runs, STOP_S, "all nodes stop")
 
     def _start_clients(self) -> None:
         plan = self.plan
@@ -409,16 +424,20 @@ class Run:
                 raise WorldFailed(self.failed)
             if loop.now_us >= until_us:
                 if what:
-                    self.fail(f"liveness: not within {within_s} s: {what} ({self._standing()})")
+                    self.fail(f"liveness: not within {within_s} s: {what} ({self.standing()})")
                     raise WorldFailed(self.failed)
                 return
             loop.run_for(20_000)
+            if self.phase == "network":
+                # The checkers below know only the clients and faults of the earlier phases.
+                continue
             if "lock" in self.plan.groups:
                 self.lines.look()
             if "queue" in self.plan.groups:
                 self.limits.look()
 
-    def _standing(self) -> str:
+    def standing(self) -> str:
+        """Describes the role and the log of each replica."""
         shown = []
         for node in self.world.nodes.values():
             if node.context is None:
@@ -431,6 +450,9 @@ class Run:
                     f"{replica.condition.admission_problem}"
                 )
         return "; ".join(shown)
+
+    def _none_runs(self) -> bool:
+        return not any(node.is_running for node in self.world.nodes.values())
 
     def _none_avoided(self) -> bool:
         return not any(node.context.host_state.verdict.avoided for node in self.world.nodes.values() if node.context)
@@ -511,6 +533,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
             with run.limits.applied():
                 run.run()
             if not group:
+                run_lasting_faults(run)
                 run_lost_majority(run)
     except WorldFailed as error:
         outcome.failure = str(error)

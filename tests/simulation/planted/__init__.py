@@ -14,11 +14,13 @@ from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
 from pkgutil import iter_modules
-from textwrap import dedent
+from textwrap import dedent, indent
 from types import CodeType, FunctionType
 
 #: The `group` of the bugs that the simulations `--core`, `--space` and `--health` search for.
 CORE, SPACE, HEALTH = "core", "space", "health"
+#: The `group` of the bugs that the ordinary whole-node seeds search for. Only those have the faults of real networks.
+ORDINARY = ""
 #: Matches the `def` line of a function, after its decorators.
 _DEFINITION = re.compile(r"^(async )?def ", re.MULTILINE)
 
@@ -69,9 +71,11 @@ def _compile(where: str, old: str, new: str) -> tuple[FunctionType, CodeType]:
     source = inspect.getsource(function)
     assert source.count(old) == 1, f"{old!r} occurs {source.count(old)} times in {where}"
     source = dedent(source.replace(old, new))
-    source = "from __future__ import annotations\n" + source[_DEFINITION.search(source).start() :]
+    # Only a function in a class can call `super()`.
+    body = indent(source[_DEFINITION.search(source).start() :], " ")
+    source = f"from __future__ import annotations\nclass Planted:\n{body}"
     defined: dict = {}
     exec(compile(source, f"<planted in {where}>", "exec"), function.__globals__, defined)
-    code = defined[function.__name__].__code__
+    code = vars(defined["Planted"])[function.__name__].__code__
     assert code.co_freevars == function.__code__.co_freevars, f"the change in {where} needs a closure"
     return function, code

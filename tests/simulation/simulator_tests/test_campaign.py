@@ -13,6 +13,7 @@ from tests.simulation.__main__ import parse_arguments
 from tests.simulation.core.plan import Plan as CorePlan
 from tests.simulation.harness import selftest
 from tests.simulation.harness.busy_host import Load
+from tests.simulation.harness.lasting_faults import FAULT_COUNT
 from tests.simulation.harness.plan import Plan
 from tests.simulation.harness.selftest import FIRST_SEED, failure_of, hunt, run_selftest, stored_seeds
 from tests.simulation.harness.shrink import kind_of, shrink
@@ -58,6 +59,15 @@ def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("
 def test_seeds_pass_all_checks(arguments):
     """`make test-nightly` runs further seeds without pytest, whose time limit they could exceed."""
     assert " 0 failed" in simulate(arguments)
+
+
+@long
+def test_a_seed_with_the_faults_of_real_networks_passes_all_checks():
+    seed = next(plan.seed for plan in map(Plan, range(1, 100)) if plan.has_real_network)
+
+    output = simulate(f"--seeds 1 --seed {seed} --coverage")
+
+    assert sum(map(int, re.findall(r"(\d+)  lasting: \w+ with ", output))) == FAULT_COUNT
 
 
 @long
