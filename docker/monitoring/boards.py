@@ -204,8 +204,9 @@ RAFT = Board(
             ),
             value(
                 "Broken connections",
-                "Disconnected pairs of nodes. Each direction counts.",
-                "count(mufakat_peer_connected{@} == 0) or vector(0)",
+                "Disconnected pairs of nodes, in each direction, and nodes whose link loses large packets.",
+                "count(mufakat_peer_connected{@} == 0 or max by (instance) (mufakat_link_blocked{@}) == 1)"
+                " or vector(0)",
                 red=1,
             ),
             value(

@@ -89,6 +89,18 @@ def test_isolated_node_lacks_a_leader_but_a_node_that_waits_to_join_does_not():
         alerts.after(1)
 
 
+def test_link_to_a_follower_loses_large_packets():
+    with recorded("queue") as (world, alerts):
+        leader, follower, _ = (node.name for node in leader_first(world, "queue"))
+        world.lose_large_packets(leader, follower, both_ways=False)
+        assert world.run(post(world, leader, "/queue/push", queue="q", payload="v" * 5_000))["ok"]
+        alerts.after(1.5)
+        alerts.after(1.5, alert("LinkBlocked", instance=follower))
+
+        world.mend()
+        alerts.after(2)
+
+
 def test_two_followers_cannot_reach_each_other():
     with recorded("lock") as (world, alerts):
         _, one, other = (node.name for node in leader_first(world, "lock"))

@@ -164,6 +164,17 @@ spec:
             runbook: docs/operate/alerts.md#mufakatpeerunreachable
             runbook_url: "{{ $externalURL }}/alerts?search=MufakatPeerUnreachable"
 
+        # The range bridges the moments in which the node makes some progress.
+        - alert: MufakatLinkBlocked
+          expr: max by (cluster, instance) (max_over_time(mufakat_link_blocked[1m])) == 1
+          for: 2m
+          labels: {severity: warning}
+          annotations:
+            summary: A link of {{ $labels.instance }} loses large packets
+            description: The node refuses its clients. The usual cause is a wrong MTU.
+            runbook: docs/operate/alerts.md#mufakatlinkblocked
+            runbook_url: "{{ $externalURL }}/alerts?search=MufakatLinkBlocked"
+
         - alert: MufakatStalls
           expr: increase(mufakat_stalls_total[15m]) >= 3
           labels: {severity: warning}
