@@ -155,15 +155,15 @@ class BlockedLinks:
     # Follower
 
     def _check_receiving(self, now_ms: int) -> None:
-        self.blocked_streams.pop(self._group, None)
         if self._starvation.advance(self._leader, now_ms):
             self._receiving_problem = ""
         elif self._starvation.waited_ms >= self._limit_ms:
             self._receiving_problem = self._problem(f"no entries have arrived from {self._leader}")
+            self.blocked_streams[self._group] = self._leader, self._receiving_problem
             self._complain()
-            # A snapshot has its own connections.
-            if not self._snapshotter.not_ready_reason:
-                self.blocked_streams[self._group] = self._leader, self._receiving_problem
+        # A snapshot has its own connections, so it blocks no other group.
+        if not self._receiving_problem or self._snapshotter.not_ready_reason:
+            self.blocked_streams.pop(self._group, None)
 
     def _check_sending(self, now_ms: int) -> None:
         probes, leader = self._probes, self._leader

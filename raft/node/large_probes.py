@@ -20,6 +20,8 @@ from ..messaging.peer_messages import Transport
 
 #: A link loses large messages if it has this many misses.
 MISSES_MAX = 5
+#: A link that has carried a large query skips this many rounds. It may be slow, and the entries need its bandwidth.
+SKIPPED_ROUNDS = 3
 #: No service can mistake the large query for its own, because msgpack never uses this byte.
 SMALL, LARGE = b"", b"\xc1" * LARGE_BYTES
 
@@ -27,6 +29,7 @@ SMALL, LARGE = b"", b"\xc1" * LARGE_BYTES
 @dataclass(slots=True)
 class _Link:
     misses: int = 0
+    rounds_to_skip: int = 0
     #: The results of the last small and the last large query that have ended.
     replies: bool = False
     carries_large: bool = False
@@ -69,6 +72,9 @@ class LargeProbes:
         return peer in self._links and self._links[peer].misses >= MISSES_MAX
 
     def _start_round(self, peer: NodeId, link: _Link) -> None:
+        if link.rounds_to_skip:
+            link.rounds_to_skip -= 1
+            return
         # The large query goes first and gets an idle connection. On a congested link, a new one may fail to open.
         if not link.is_large_pending:
             link.is_large_pending = True
@@ -87,7 +93,7 @@ class LargeProbes:
         link.carries_large = await self._ask(peer, LARGE) and self._transport.is_connected(peer)
         link.is_large_pending = False
         if link.carries_large:
-            link.misses = 0
+            link.misses, link.rounds_to_skip = 0, SKIPPED_ROUNDS
 
     async def _ask(self, peer: NodeId, question: bytes) -> bool:
         timeout_s = self._limit_ms / 1000

@@ -425,3 +425,15 @@ def test_a_partition_is_no_blocked_link():
             world.sleep(6)
 
         assert world.actions == []
+
+
+def test_a_partition_of_a_follower_that_is_behind_is_no_blocked_link():
+    with cluster("queue") as world:
+        limit_bandwidth(world, "n1", "n2", 110_000)
+        post(world, "n1", "/queue/push", queue="q", payload="v" * 900_000)
+        world.until(lambda: world.nodes["n2"].context.nodes["queue"].status().lag, 5, "n2 knows that it is behind")
+
+        world.isolate("n2")
+        world.sleep(15)
+
+        assert world.actions == []
