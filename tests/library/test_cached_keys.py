@@ -6,15 +6,16 @@ import re
 import subprocess
 import sys
 import threading
+import tracemalloc
 from collections import OrderedDict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import StrEnum
-from functools import cache, partial, wraps
+from functools import cache, partial, update_wrapper, wraps
 from io import StringIO
 from pathlib import PurePosixPath
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 from typing import Annotated, Any, NewType
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -67,6 +68,15 @@ def threads(node, long_breaker_timeouts):
 # Generated keys
 
 
+def made_with(decorator: Any, tenant: str) -> type:
+    @dataclass(frozen=True)
+    class Repository:
+        table = decorator(lambda self: tenant)
+
+    Repository.kind = decorator.__name__
+    return Repository
+
+
 def different_values() -> list[Any]:
     noon = datetime(2026, 1, 2, 12)
     return [
@@ -77,6 +87,17 @@ def different_values() -> list[Any]:
         *(noon, noon.date(), noon.replace(fold=1), noon.replace(tzinfo=UTC), noon.replace(tzinfo=ZoneInfo("UTC"))),
         *(UUID(int=1), PurePosixPath("a"), PurePosixPath("b"), re.compile("a"), re.compile("a", re.IGNORECASE)),
         *(type("Made", (), {"tenant": tenant})() for tenant in "ab"),
+        *(type("Made", (), {"_tenant": tenant})() for tenant in "ab"),
+        *(made_with(each, tenant)() for each in (lambda f: f, property, classmethod) for tenant in ("a", "b")),
+        *(
+            MappingProxyType({"a": "b"}),
+            {"a": "b"}.keys(),
+            {"a": "b"}.items(),
+            {"b": "a"}.values(),
+            list[int],
+            list[str],
+        ),
+        *(["a" * 2_000], ["a" * 2_000 + "b"], b"a" * 2_000, [b"a" * 2_000]),
     ]
 
 
@@ -123,6 +144,64 @@ def test_shared_parts_are_visited_once():
     assert GENERATED == shown(keys_of(price), value)
 
 
+@pytest.mark.parametrize("count", [10, 1_000])
+def test_shared_text_is_not_copied_for_each_use(count):
+    value, keys = ["a" * 100_000] * count, keys_of(price)
+
+    tracemalloc.start()
+    try:
+        name, (_, peak) = shown(keys, value), tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert GENERATED == name and peak < 1_000_000
+
+
+def test_omitted_argument_with_a_marker_as_its_default_is_cached():
+    keys = keys_of(lambda a, b=object(): a)  # noqa: B008  # the default is the subject
+
+    assert [GENERATED, None] == [shown(keys, 1), shown(keys, 1, object())]
+    assert name_of(keys, 1) != name_of(keys, 1, "omitted")
+
+
+def test_query_of_django_is_not_run_to_identify_it(caplog):
+    queries = pytest.importorskip("django.db.models.query")
+
+    assert shown(keys_of(price), queries.QuerySet()) is None
+    assert "would have to run its query" in caplog.text
+
+
+def test_wrong_order_of_decorators_is_explained(caplog):
+    with pytest.raises(TypeError, match=r"not a classmethod\. Put it below"):
+        keys_of(classmethod(price))
+    assert name_of(keys_of(wraps(price)(lambda: price(1)))) is None
+    assert "put `cached` below it" in caplog.text
+
+
+async def test_result_is_not_stored_if_the_function_changes_its_argument(other, threads, key, caplog):
+    @other.cache(prefix=key).cached(required=True)
+    async def awaited(jobs):
+        return jobs.pop()
+
+    blocking = threads.cache(prefix=key).cached(required=True)(lambda jobs: jobs.pop())
+
+    for call in [awaited, partial(asyncio.to_thread, blocking)] * 2:
+        jobs = [1, 2]
+        assert [2, [1]] == [await call(jobs), jobs]
+    assert [True, True] == ["changed during the call" in each for each in caplog.messages]
+
+
+async def test_result_is_not_stored_if_another_task_changes_an_argument(other, key):
+    @other.cache(prefix=key).cached(required=True)
+    async def currency(shop):
+        return shop.currency
+
+    shop = SimpleNamespace(currency="EUR")
+    asyncio.get_running_loop().call_soon(setattr, shop, "currency", "IDR")
+
+    assert ["IDR", "EUR"] == [await currency(shop), await currency(SimpleNamespace(currency="EUR"))]
+
+
 def test_all_that_a_function_carries_counts_as_an_argument():
     def closure(factor):
         return lambda a: factor * a
@@ -149,7 +228,23 @@ def test_all_that_a_function_carries_counts_as_an_argument():
         def __call__(self, a):
             return self.tenant
 
-    makers = [closure, scaled, branch, Shop, lambda n: Shop(n + 2).__call__, lambda n: partial(price, b=n + 3)]
+    class Scaled:
+        def __init__(self, factor):
+            self.function, self.factor = price, factor
+            update_wrapper(self, price)
+
+        def __call__(self, a):
+            return self.factor * self.function(a)
+
+    makers = [
+        closure,
+        scaled,
+        Scaled,
+        branch,
+        Shop,
+        lambda n: Shop(n + 2).__call__,
+        lambda n: partial(price, b=n + 3),
+    ]
     makers += [lambda n: partial(price, n + 5), lambda n: lambda a, factor=n: a, lambda n: closure(closure(n))]
     makers += [lambda n: {7: n}.get]
     names, again = ([name_of(keys_of(make(n)), 7) for make in makers for n in (0, 1)] for _ in range(2))
@@ -183,6 +278,19 @@ def test_key_is_the_same_in_each_process_and_names_a_script_after_its_file(tmp_p
     first, second = (run(env=os.environ | {"PYTHONHASHSEED": seed}) for seed in "12")
 
     assert first == second and first.startswith("shop.load:")
+
+
+@pytest.mark.long
+def test_module_has_the_same_keys_if_it_runs_as_a_script(tmp_path):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop" / "web.py").write_text(
+        "from mufakat._caching.call_keys import CallKeys\n"
+        "def load(a): return a\n"
+        "print(CallKeys(load, None, (), (), prefix='').key_of((7,), {}).name)\n"
+    )
+    run = partial(subprocess.check_output, cwd=tmp_path, text=True)
+
+    assert run([sys.executable, "-c", "import shop.web"]) == run([sys.executable, "-m", "shop.web"])
 
 
 # Templates
@@ -309,6 +417,7 @@ def test_closures_share_a_written_key_only_if_they_capture_the_same_objects():
     assert ["any:7"] * 2 == [shown(define(each, "any:{a}", ignore=["tenant"]), 7) for each in ("ann", "ben")]
     assert ["of:ann:7", "of:ben:7"] == [shown(define(each, "of:{tenant}:{a}"), 7) for each in ("ann", "ben")]
     assert GENERATED == shown(define("ann", "name:{a}"), 7), "another process may have another name"
+    assert GENERATED == shown(define(Secret("ann"), "record:{a}"), 7), "or another record"
 
 
 def test_key_that_two_templates_can_have_is_ambiguous():

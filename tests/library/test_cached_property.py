@@ -280,7 +280,7 @@ FAULTS = {
         "text",
     ),
     "captured variable": (call_keys, "captured_by", lambda _: [], "text"),
-    **{kind: (results, "_is_copy", lambda *_: True, kind) for kind in ("unannotated", "zone", "post_init")},
+    **{kind: (results, "_difference", lambda *_: None, kind) for kind in ("unannotated", "zone", "post_init")},
 }
 
 

@@ -98,6 +98,10 @@ class Price:
         self.cents *= 100
 
 
+class Page(str):
+    """Like Django's `SafeString`."""
+
+
 def with_note(user: User) -> User:
     user.note = "not a field"
     return user
@@ -145,6 +149,10 @@ RESULTS = [
     ("datetime", datetime(2026, 1, 2, tzinfo=timezone(timedelta(hours=2), "EET")), False),
     ("datetime", datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/London")), False),
     ("Event", Event(at=datetime(2026, 1, 2, tzinfo=UTC)), True),
+    ("Page", Page("a"), True),
+    ("Page | None", Page("a"), True),
+    ("Page", "a", False),
+    ("str", Page("a"), False),
     ("Price", Price(2), False),
     ("Price", Price(0), True),
     ("User", with_note(User("a")), False),
@@ -186,6 +194,28 @@ async def test_miss_returns_the_functions_own_object_and_the_key_has_its_json(ot
 
         assert await cached(1) is result
         assert [result, stored] == [await cached(1), await other.cache().get(f"{key}{number}:1")]
+
+
+async def test_hit_does_not_compute_a_default_again(other, key):
+    days = [DAY]
+
+    class Rates(pydantic.BaseModel):
+        fetched: date = pydantic.Field(default_factory=lambda: days[-1])
+
+    @other.cache().cached(key=key, required=True)
+    async def load() -> Rates:
+        return Rates()
+
+    first = await load()
+    days.append(date.max)
+
+    assert [DAY, DAY] == [first.fetched, (await load()).fetched]
+
+
+async def test_warning_names_the_part_that_would_change(other, key, caplog):
+    await other.cache().cached(key=key + "{number}")(returning("dict", {"rows": [{"day": DAY}]}, []))(1)
+
+    assert "`date` would become `str`" in caplog.text
 
 
 async def test_mismatch_raises_no_error(other, key):

@@ -340,8 +340,14 @@ class Cache:
                 if (name := keys.key_of(args, options)) is None:
                     return await function(*args, **options)
                 call = call_of(name, result_type_of(function, type))
+
+                async def load() -> Any:
+                    result = await function(*args, **options)
+                    call.change = keys.change_since(name, args, options)
+                    return result
+
                 with call:
-                    return await Filling(self._client, call, lambda: function(*args, **options)).value()
+                    return await Filling(self._client, call, load).value()
 
             async def invalidate(*args: Any, **options: Any) -> bool:
                 return await self._invalidate_call(keys.invalidation_of(args, options))

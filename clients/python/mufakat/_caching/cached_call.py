@@ -55,6 +55,8 @@ class CachedCall(Struct, eq=False):
     source: SourceKey | None = None
     #: How long the call may wait for other callers.
     wait_max_s: float = inf
+    #: Why the computed value must not be stored; see `CallKeys.change_since`.
+    change: str | None = None
     _entered: Token[tuple[CachedCall, ...]] | None = None
 
     def __enter__(self) -> None:

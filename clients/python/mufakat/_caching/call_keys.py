@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from types import CodeType
@@ -28,7 +28,16 @@ from msgspec import Struct
 
 from .cached_call import SourceKey
 from .claims import claim
-from .functions import Captured, captured_by, layers_of, name_of, resolved, signature_of, unbound
+from .functions import (
+    Captured,
+    attributes_of_wrappers,
+    captured_by,
+    layers_of,
+    name_of,
+    resolved,
+    signature_of,
+    unbound,
+)
 from .identities import Unidentified, digest, identity_of
 from .key_templates import KeyTemplate, fields_in, value_at
 
@@ -68,12 +77,15 @@ class CallKeys:
     """The keys of one cached function.
 
     Raises:
+        TypeError: `given` is not callable.
         ValueError: `key` and `ignore` do not match the parameters, or another function has the same template.
     """
 
     def __init__(
         self, given: Callable[..., Any], key: str | None, ignore: Sequence[str], tags: Sequence[str], *, prefix: str
     ) -> None:
+        if not callable(given):
+            raise TypeError(f"`cached` needs a function, not a {type(given).__name__}. Put it below that decorator.")
         function, self._bound_args, self._bound_options = unbound(given)
         self._prefix = prefix
         self._signature = signature_of(function)
@@ -81,6 +93,8 @@ class CallKeys:
         is_plain = all(each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters.values())
         #: The names of the parameters, if each takes one positional argument.
         self._positions = tuple(parameters) if is_plain and function is given else None
+        #: The defaults such as `MISSING = object()`, which only show that an argument was omitted.
+        self._markers = {name: each.default for name, each in parameters.items() if type(each.default) is object}
         self._layers = layers_of(function)
         code = [_identity_of_code(each.__code__) for each in self._layers]
         self._name = name_of(function)
@@ -99,7 +113,8 @@ class CallKeys:
 
         self._template = None if key is None else KeyTemplate(key, annotation_of)
         fields = [] if self._template is None else self._template.fields
-        named, captured = {each.variable for each in fields}, captured_by(self._layers)
+        named = {each.variable for each in fields}
+        captured = captured_by(self._layers) + attributes_of_wrappers(function)
         self._check_names(key, named, ignore, captured)
         #: The parameters, or parts of them, that identify a call.
         self._paths = [each for each in parameters if each not in ignore] if key is None else [f.path for f in fields]
@@ -161,8 +176,9 @@ class CallKeys:
             return False
         value: Any = variable.content[0]
         hash_method: Any = type(value).__hash__
-        has_hash = value is not None and hash_method not in (None, object.__hash__)
-        return has_hash and not callable(value) and not variable.is_assigned_by_user
+        # A class that defines `==` has no hash by default. Most such classes are records, such as a dataclass.
+        is_value = not isinstance(value, Collection) if hash_method is None else hash_method is not object.__hash__
+        return value is not None and is_value and not callable(value) and not variable.is_assigned_by_user
 
     def _is_template(self, tag: str) -> bool:
         """Returns True if the tag has placeholders, and each names an argument. Any other tag is plain text."""
@@ -180,7 +196,7 @@ class CallKeys:
                 # `bind` would take a tenth of a hit's time.
                 variables = dict(zip(self._positions, args, strict=True))
             else:
-                variables = self._bind(self._signature.bind, args, options)
+                variables = self._bind_call(args, options)
             tags = self._filled_tags(variables) if self._tag_templates else self._tags
             if self._template is None:
                 call = self._call_name(variables)
@@ -192,9 +208,23 @@ class CallKeys:
             source = self._sources.get(name) or self._sources.setdefault(name, SourceKey(self._prefix + text))
             return CallKey(name, _with_tag(tags, source.tag), source)
         except Exception as error:
-            # Formatting runs the program's own code. And the function itself reports arguments that do not fit.
+            # Formatting runs the program's own code.
             _warn(self._name, str(error) if isinstance(error, _Uncached) else f"its key cannot be built: {error!r}")
             return None
+
+    def change_since(self, key: CallKey, args: tuple[Any, ...], options: Mapping[str, Any]) -> str | None:
+        """Returns a warning if the call has another key after its run, so that its result must not be stored.
+
+        A hit would not repeat a change by the function. After a change by another task, the result may belong to
+        the new arguments.
+        """
+        if (now := self.key_of(args, options)) is not None and now.name == key.name:
+            return None
+        return (
+            f"A result of {self._name} is not cached, because an argument or a captured variable changed during the "
+            "call. Pass a copy, name an attribute in `key`, like {user.id}, or list it in `ignore` if the result "
+            "does not depend on it."
+        )
 
     def invalidation_of(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> Invalidation:
         """Returns what removes the value of a call. Needs only the arguments that identify the call.
@@ -219,6 +249,15 @@ class CallKeys:
         if not self._is_bare and _is_name(self._prefix + text):
             keys.append(text)
         return Invalidation(keys, SourceKey(self._prefix + text).tag)
+
+    def _bind_call(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> dict[str, Any]:
+        try:
+            return self._bind(self._signature.bind, args, options)
+        except TypeError as error:
+            raise _Uncached(
+                f"its arguments do not fit its parameters ({error}). If another decorator adds or removes "
+                "arguments, put `cached` below it."
+            ) from None
 
     def _bind(self, bind: Callable[..., Any], args: tuple[Any, ...], options: Mapping[str, Any]) -> dict[str, Any]:
         bound = bind(*self._bound_args, *args, **{**self._bound_options, **options})
@@ -254,7 +293,9 @@ class CallKeys:
         identities, name = [self._name], ""
         try:
             for name in self._paths:
-                identities.append(identity_of(value_at(name, variables), self._layers))
+                value = value_at(name, variables)
+                is_omitted = name in self._markers and value is self._markers[name]
+                identities.append("omitted" if is_omitted else identity_of(value, self._layers))
             for each in self._captured:
                 name = each.name
                 identities.append(identity_of(each.content, self._layers))

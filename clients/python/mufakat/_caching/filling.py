@@ -265,6 +265,8 @@ class Filling(Generic[Value]):
     def _in_json(self, value: Value) -> bytes | None:
         """Returns the JSON to store, or None if the value cannot be stored."""
         try:
+            if self._call.change is not None:
+                raise NotRestorable(self._call.change)
             encoded = self._call.result.encode(value)
             if len(encoded) > OPTIONAL_BYTES_MAX and not self._is_required:
                 raise ValueError(

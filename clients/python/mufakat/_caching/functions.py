@@ -5,7 +5,7 @@ from __future__ import annotations
 import dis
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
 from pathlib import Path
@@ -61,16 +61,30 @@ def unbound(function: Any) -> Unbound:
             return Unbound(function, args, options)
 
 
-def layers_of(function: Any) -> list[FunctionType]:
-    """Returns the wrappers that decorators have added, and then the decorated function."""
-    layers = []
+def _wrappers_of(function: Any) -> Iterator[Any]:
     for _ in range(WRAPPERS_MAX):
-        # The wrapper of `cached` has no effect on the result.
-        if isinstance(function, FunctionType) and not function.__globals__.get("__name__", "").startswith("mufakat."):
-            layers.append(function)
+        yield function
         if (function := getattr(function, "__wrapped__", None)) is None:
             break
-    return layers
+
+
+def layers_of(function: Any) -> list[FunctionType]:
+    """Returns the wrappers that decorators have added, and then the decorated function."""
+    functions = [each for each in _wrappers_of(function) if isinstance(each, FunctionType)]
+    # The wrapper of `cached` has no effect on the result.
+    return [each for each in functions if not each.__globals__.get("__name__", "").startswith("mufakat.")]
+
+
+def attributes_of_wrappers(function: Any) -> list[Captured]:
+    """A decorator that is a class keeps in its attributes what another decorator would capture."""
+    wrappers = [*_wrappers_of(function)]
+    return [
+        Captured(name, CellType(value), type(wrapper).__call__)
+        for wrapper in wrappers[:-1]
+        if isinstance(type(wrapper).__call__, FunctionType)
+        for name, value in getattr(wrapper, "__dict__", {}).items()
+        if not name.startswith("__") and not any(value is each for each in wrappers)
+    ]
 
 
 def captured_by(layers: list[FunctionType]) -> list[Captured]:
@@ -93,8 +107,10 @@ def name_of(definition: Any) -> str:
     """Returns the full name of a function or a class. It is the same in all processes."""
     module = getattr(definition, "__module__", None)
     if module in ("__main__", "__mp_main__"):
-        # Use the file name, because every script has the same module name.
-        module = Path(getattr(sys.modules[module], "__file__", module)).stem
+        # Every script has this module name, so use the name by which another process would import it.
+        main = sys.modules.get(module)
+        spec = getattr(main, "__spec__", None)
+        module = spec.name if spec else Path(getattr(main, "__file__", module)).stem
     return f"{module}.{definition.__qualname__}"
 
 

@@ -9,17 +9,19 @@ from __future__ import annotations
 
 import copyreg
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, MappingView
 from enum import Enum
-from functools import reduce
+from functools import cached_property, reduce
 from hashlib import sha256
-from types import CodeType, FunctionType, MethodType, ModuleType, NoneType
+from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, NoneType
 from typing import Any
 
 from .functions import captured_by, layers_of, name_of
 
 #: Maximum number of collections and objects in the arguments of one call.
 OBJECTS_MAX = 100_000
+#: A longer string is hashed once, however often a value contains it.
+LITERAL_CHARACTERS_MAX = 1_000
 
 #: Their `ascii` is a literal, which shows the type and the exact value. `repr` depends on Python's Unicode tables.
 _LITERALS = frozenset({NoneType, bool, int, float, complex, str})
@@ -62,20 +64,22 @@ class _Walk:
 
     def identity_of(self, value: Any) -> str:
         kind, address = type(value), id(value)
-        if kind in _LITERALS:
+        is_text = kind is str or kind is bytes
+        if len(value) <= LITERAL_CHARACTERS_MAX if is_text else kind in _LITERALS:
             return ascii(value)
-        if kind is bytes:
-            return "b#" + sha256(value).hexdigest()
         if address in self._done:
             return self._done[address][0]
         if address in self._open:
-            if kind is FunctionType:
+            if kind is FunctionType or issubclass(kind, type):
                 return f"^{self._open[address]}"
             raise Unidentified(f"a {kind.__qualname__} contains itself")
         if len(self._done) >= OBJECTS_MAX:
             raise Unidentified(f"it has more than {OBJECTS_MAX:,} objects")
         self._open[address] = len(self._open)
-        identity = "#" + digest(",".join(map(self.identity_of, self._parts(value))))
+        if is_text:
+            identity = "s#" + digest(value) if kind is str else "b#" + sha256(value).hexdigest()
+        else:
+            identity = "#" + digest(",".join(map(self.identity_of, self._parts(value))))
         del self._open[address]
         self._done[address] = identity, value
         return identity
@@ -85,9 +89,11 @@ class _Walk:
         kind = type(value)
         if kind is list or kind is tuple:
             return kind.__name__, *value
-        if kind is dict:
+        if kind is dict or kind is MappingProxyType:
             # The order counts, because a function can see it.
-            return "dict", *value, *value.values()
+            return kind.__name__, *value, *value.values()
+        if issubclass(kind, MappingView):
+            return "view", name_of(kind), *value
         if issubclass(kind, set | frozenset):
             # The order of a set depends on the hash seed.
             return "set", kind, value.__getstate__(), *sorted(map(self.identity_of, value))
@@ -110,8 +116,7 @@ def _definition(value: Any) -> Iterable[Any]:
     if _is_global(value, value.__qualname__):
         return "global", name_of(value)
     if isinstance(value, type):
-        data = {name: each for name, each in vars(value).items() if name[0] != "_" and not hasattr(each, "__get__")}
-        return "class", name_of(value), value.__bases__, data
+        return "class", name_of(value), value.__bases__, [*_members(value)]
     layers = layers_of(value)
     if not layers:
         raise Unidentified(f"{value.__qualname__} is not a function of the program")
@@ -121,12 +126,32 @@ def _definition(value: Any) -> Iterable[Any]:
     return "function", name_of(value), own, [each.content for each in captured_by(layers)]
 
 
+def _members(kind: type) -> Iterator[tuple[str, Any]]:
+    """Yields the methods and the data of a class. A method may capture a variable, such as a factory's tenant."""
+    for name, member in vars(kind).items():
+        if isinstance(member, classmethod | staticmethod):
+            yield name, member.__func__
+        elif isinstance(member, property | cached_property):
+            yield name, member.fget if isinstance(member, property) else member.func
+        elif isinstance(member, FunctionType):
+            if not name.startswith("__annotate"):
+                yield name, member
+        # Python and libraries keep their own records under these names.
+        elif not name.startswith(("__", "_abc_")) and not hasattr(member, "__get__"):
+            yield name, member
+
+
 def _state(value: Any) -> Iterable[Any]:
     kind = type(value)
     if kind is object:
         raise Unidentified("a plain `object()` has no value")
     if issubclass(kind, Iterator):
         raise Unidentified(f"a {kind.__qualname__} is an iterator, which a hit would not advance")
+    # An alias such as `list[int]` shows the attributes of its class, which are no dict.
+    attributes = found if isinstance(found := getattr(value, "__dict__", None), dict) else {}
+    if attributes.get("_result_cache", ()) is None:
+        # To describe itself, a query of Django loads all its rows, and then keeps them.
+        raise Unidentified(f"a {kind.__qualname__} would have to run its query")
     reducer = copyreg.dispatch_table.get(kind)
     reduced = value.__reduce_ex__(_PROTOCOL) if reducer is None else reducer(value)
     if isinstance(reduced, str):
@@ -136,7 +161,7 @@ def _state(value: Any) -> Iterable[Any]:
     # The fourth and fifth parts iterate over the items of a collection.
     parts = [[*each] if isinstance(each, Iterator) else each for each in reduced]
     # A class may omit attributes from its description.
-    return "state", kind, getattr(value, "__dict__", None), *parts
+    return "state", kind, attributes, *parts
 
 
 def _is_global(value: Any, name: str) -> bool:

@@ -11,6 +11,7 @@ import re
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import datetime, time
+from enum import Enum
 from functools import lru_cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
@@ -45,7 +46,8 @@ class ResultType:
         """Converts decoded JSON to this type. Raises `msgspec.ValidationError` if it does not match."""
         for choice in self.choices:
             try:
-                restored = from_stored(value, choice)
+                is_text = type(value) is str and _is_text_class(choice)
+                restored = choice(value) if is_text else from_stored(value, choice)
                 # A conversion ignores unknown fields, so it would also accept another member of a union.
                 if len(self.choices) == 1 or msgspec.json.decode(encode_set_fields(_stored(restored))) == value:
                     return restored
@@ -63,23 +65,33 @@ class ResultType:
         """
         # An unset field of a model stays unset if it is omitted. But its default may vary, or may identify a member
         # of a union.
-        tried, failure = b"", None
+        tried, failure, difference = b"", None, None
         for encoder in (encode_set_fields, encode):
             try:
                 encoded = encoder(_stored(result))
             except ValueError as error:
                 failure = error
                 continue
-            # An object's own `==` may raise any error.
-            with suppress(Exception):
-                if encoded != tried and _is_copy(result, self.restore(msgspec.json.decode(encoded))):
-                    return encoded
+            if encoded != tried and (difference := self._difference_of(result, encoded)) is None:
+                return encoded
             tried, failure = encoded, None
         raise failure or NotRestorable(
             f"A result of {self.function_name} is not cached, because JSON cannot restore this "
-            f"{type(result).__qualname__} exactly. Annotate the exact type of each part, with names that exist at "
-            "run time. A date must have no named time zone."
+            f"{type(result).__qualname__} exactly: {difference}. Annotate the exact type of each part, with names "
+            "that exist at run time. A date must have no named time zone."
         )
+
+    def _difference_of(self, result: Any, encoded: bytes) -> str | None:
+        try:
+            return _difference(result, self.restore(msgspec.json.decode(encoded)))
+        except Exception:
+            # An object's own `==` may raise any error too.
+            return "it does not match its declared type"
+
+
+def _is_text_class(kind: Any) -> bool:
+    """Returns True for a subclass of `str` that msgspec does not know, such as Django's `SafeString`."""
+    return kind is not str and isinstance(kind, type) and issubclass(kind, str) and not issubclass(kind, Enum)
 
 
 def _stored(result: Any) -> Any:
@@ -87,26 +99,30 @@ def _stored(result: Any) -> Any:
     return as_stored(result) if isinstance(result, _BINARY) else result
 
 
-def _is_copy(result: Any, restored: Any) -> bool:
+def _difference(result: Any, restored: Any) -> str | None:
+    """Describes a part that differs, without its value. Returns None for an exact copy."""
     pending = [(result, restored)]
     while pending:
         original, copy = pending.pop()
+        kind: Any = type(original)
         if type(original) is not type(copy):
-            return False
+            return f"`{kind.__qualname__}` would become `{type(copy).__qualname__}`"
+        if (varying := _varying_fields(kind)) and not varying <= copy.model_fields_set:
+            return f"`{kind.__qualname__}` would compute a default again"
         parts, copied = _parts(original), _parts(copy)
         if parts is None or copied is None:
             # `==` alone would accept 0.0 for -0.0, or a number with other digits.
             if original != copy or repr(original) != repr(copy):
-                return False
+                return f"a value of the type `{kind.__qualname__}` would change"
         elif len(parts) != len(copied):
-            return False
+            return f"`{kind.__qualname__}` would have other contents"
         else:
             pending += [
                 (part, other)
                 for part, other in zip(parts, copied, strict=True)
                 if type(part) is not type(other) or type(part) not in _SCALARS or part != other
             ]
-    return True
+    return None
 
 
 def _parts(value: Any) -> Sequence[Any] | None:
@@ -142,6 +158,15 @@ def _field_names(kind: Any) -> Sequence[str] | None:
     if fields is not None:
         return [each.name for each in fields]
     return getattr(kind, "_fields" if issubclass(kind, tuple) else "__struct_fields__", None)
+
+
+@lru_cache(1_000)
+def _varying_fields(kind: Any) -> frozenset[str]:
+    """Returns the fields of a model whose default may be another one at the time of a hit, such as today's date."""
+    fields = kind.model_fields if is_model(kind) else {}
+    return frozenset(
+        name for name, each in fields.items() if each.default_factory not in (None, list, dict, set, tuple, frozenset)
+    )
 
 
 #: Caches the type of each function, because reading annotations is slow compared with a call.
@@ -189,5 +214,5 @@ def _is_supported(kind: Any) -> bool:
 
     # msgspec evaluates the annotations of each field, which may raise any error.
     with suppress(Exception):
-        return kind is Any or msgspec.json.schema(kind, schema_hook=describe) is not None
+        return kind is Any or _is_text_class(kind) or msgspec.json.schema(kind, schema_hook=describe) is not None
     return False

@@ -216,7 +216,14 @@ class Cache:
             def cached_function(*args: Any, **options: Any) -> Any:
                 if (name := keys.key_of(args, options)) is None:
                     return function(*args, **options)
-                return self._fill(call_of(name, result_type_of(function, type)), lambda: function(*args, **options))
+                call = call_of(name, result_type_of(function, type))
+
+                def load() -> Any:
+                    result = function(*args, **options)
+                    call.change = keys.change_since(name, args, options)
+                    return result
+
+                return self._fill(call, load)
 
             def invalidate(*args: Any, **options: Any) -> bool:
                 return finished(self._blocking._invalidate_call(keys.invalidation_of(args, options)))
