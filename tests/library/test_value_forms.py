@@ -57,6 +57,17 @@ def test_dict_that_only_resembles_bytes_stays_a_dict(value):
     assert value == from_stored(json.loads(encode(as_stored(value))))
 
 
+def test_private_attrs_field_is_omitted_and_untyped_bytes_stay_text():
+    attrs = pytest.importorskip("attrs")
+
+    @attrs.define
+    class Upload:
+        files: dict
+        _tries: int = 0
+
+    assert Upload({"a": "YQ=="}) == from_stored(json.loads(encode(as_stored(Upload({"a": b"a"}, 5)))), Upload)
+
+
 def test_bytes_that_were_stored_as_base64_text_can_still_be_read():
     assert b"abc" == from_stored("YWJj", bytes)
 
