@@ -1,13 +1,8 @@
-"""Tests that a write which its caller has given up is not delivered later by the client's own kernel.
-
-A socket filter makes the server's end of a connection drop all packets, which needs no root.
-"""
+"""Tests that a write which its caller has given up is not delivered later by the client's own kernel."""
 
 import asyncio
-import ctypes
 import socket
 import ssl
-import struct
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -24,13 +19,11 @@ from tests.helpers import eventually
 from tests.library.blocking import warm_up
 from tests.library.paths import HIT, InThreads
 from tests.library.scripted import ScriptedNode, concurrently, scripted
+from tests.packet_loss import drop_packets, needs_linux
 from tests.tls import Authority
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="needs socket filters and /proc")]
+pytestmark = [pytest.mark.long, needs_linux]
 
-SO_ATTACH_FILTER = 26
-#: The BPF program `ret 0`.
-DROP_ALL = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
 #: More than the kernel's send buffer, so that a part stays in the buffer of the transport.
 LARGE_BYTES = 8 << 20
 
@@ -55,10 +48,9 @@ class LossyNode(ScriptedNode):
         return app
 
     def lose_packets(self) -> None:
-        program = struct.pack("HP", 1, ctypes.addressof(DROP_ALL))
         for each in self.transports:
             if not each.is_closing():
-                each.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
+                drop_packets(each.get_extra_info("socket"))
 
     def bytes_on_the_way(self) -> int:
         """Returns the bytes that the kernel still tries to deliver to this node."""

@@ -5,7 +5,7 @@ its own counter and prints the new value, such as `ok 1 731`.
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -29,20 +29,32 @@ NAMES = tuple(LIBRARIES)
 DOCUMENTED = {
     "go": ["redis.go"],
     "node": ["ioredis.js", "node-redis.js"],
-    "java": ["MufakatJedis.java", "MufakatLettuce.java", "CloseWhenStuck.java", "MufakatRedisson.java"],
+    "java": [
+        "MufakatJedis.java",
+        "MufakatLettuce.java",
+        "CloseWhenStuck.java",
+        "MufakatRedisson.java",
+        "Reachable.java",
+    ],
     "python": ["redis_client.py"],
 }
 
 
-@contextmanager
-def redis_clients(cluster: Cluster, folder: Path, names: Sequence[str], token: str = "") -> Iterator[list[Client]]:
+def redis_clients(
+    cluster: Cluster, folder: Path, names: Sequence[str], token: str = ""
+) -> AbstractContextManager[list[Client]]:
     """Runs the clients with these `NAMES`. Their files and logs are in `folder`."""
+    return clients_of([*redis_ports(cluster).values()], folder, names, token)
+
+
+@contextmanager
+def clients_of(ports: Sequence[int], folder: Path, names: Sequence[str], token: str = "") -> Iterator[list[Client]]:
     sources = Path(__file__).with_name("redis")
     programs = {
         language: build(sources / language, folder / f"redis-{language}", DOCUMENTED[language])
         for language in {LIBRARIES[name] for name in names}
     }
-    addresses = [f"127.0.0.1:{port}" for port in redis_ports(cluster).values()]
+    addresses = [f"127.0.0.1:{port}" for port in ports]
     # Java's optimizing compiler would take processor time from the nodes.
     environ = {"JAVA_TOOL_OPTIONS": "-XX:TieredStopAtLevel=1"} | ({"TOKEN": token} if token else {})
     with ExitStack() as stack:
