@@ -1,8 +1,10 @@
 """Stores sessions and runs tasks before and after a node dies. Some tasks are waiting in the worker when it dies."""
 
 import json
+import os
 import subprocess
 import sys
+import time
 
 from django.contrib.sessions.backends.cache import SessionStore
 from tasks import double
@@ -26,6 +28,8 @@ print("working", flush=True)
 input()
 visit(range(10, 20))
 stored = [SessionStore(each.session_key).get("number") for each in sessions]
+while os.getenv("POLL_RESULTS") and not all(each.ready() for each in results):
+    time.sleep(0.1)
 print(json.dumps([stored, [each.get(timeout=40) // 2 for each in results]]), flush=True)
 # Celery's finalizers would reconnect while the interpreter exits.
 results.clear()
