@@ -174,11 +174,12 @@ def test_buffered_message_that_the_cluster_has_taken_back_is_not_delivered(reade
     assert [0, 2] == [message.payload for message in reader.messages]
 
 
-async def test_subscription_is_repeated_after_an_error_unless_access_is_denied(monkeypatch):
+@pytest.mark.parametrize(("status", "reason"), [(400, "bad_request"), (403, "forbidden")])
+async def test_subscription_is_repeated_after_an_error_unless_it_is_invalid_or_denied(monkeypatch, status, reason):
     monkeypatch.setattr("mufakat._adapters.PAUSE_SECONDS", 0)
     answers = [
-        (400, {"reason": "bad_request", "detail": "Not now."}),
-        (403, {"reason": "forbidden", "detail": "No."}),
+        (409, {"reason": "conflict", "detail": "Not now."}),
+        (status, {"reason": reason, "detail": "No."}),
     ]
 
     def consume(address: str) -> None:
