@@ -20,7 +20,7 @@ A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> NameServer:
     monkeypatch.setattr(module, "LOOKUP_PAUSE_S", 0)
-    monkeypatch.setattr(module, "LOOKUP_PATIENCE_S", 0.02)
+    monkeypatch.setattr(module, "LOOKUP_PATIENCE_S", 60)
     return NameServer(a=[A])
 
 
@@ -32,7 +32,8 @@ async def lookups(names: NameServer) -> AsyncIterator[Lookups]:
 
 
 @pytest.mark.parametrize("fault", [NameServer.hang, NameServer.fail])
-async def test_a_known_name_needs_no_name_server(names, lookups, fault):
+async def test_a_known_name_needs_no_name_server(names, lookups, fault, monkeypatch):
+    monkeypatch.setattr(module, "LOOKUP_PATIENCE_S", 0.02)
     assert list(await lookups.kept("a")) == [A]
     fault(names)
 
