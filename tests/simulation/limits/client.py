@@ -34,6 +34,8 @@ class Client:
         self.periods: dict[str, str] = {}
         #: The queue of each payload, and the names of the schedules.
         self.messages: dict[str, str] = {}
+        #: The payloads of the sends that have got no response. Their messages may exist.
+        self.unanswered: set[str] = set()
         self.schedules: set[str] = set()
         #: The values of our own API, and the keys of those that may be evicted.
         self.values: dict[str, Any] = {}

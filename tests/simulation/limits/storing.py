@@ -32,6 +32,7 @@ async def finish_period(client: Client, protocol: str, size: int = 0) -> None:
 async def send(client: Client, protocol: str, queue: str = "", size: int = 0, **fields: Any) -> None:
     """Sends a message. With `fields`, only in the plain way."""
     queue, payload = queue or client.random.choice(QUEUES), client.name(size)
+    client.unanswered.add(payload)
     if protocol == SQS:
         is_done = await client.sqs("SendMessage", queue, MessageBody=payload, **fields) is not None
     elif fields or client.random.random() < 0.5:
@@ -39,6 +40,7 @@ async def send(client: Client, protocol: str, queue: str = "", size: int = 0, **
     else:
         message = {"payload": payload} | client.random.choice(({}, {"priority": 3}, {"group": client.name()}))
         is_done = (await client.ask(protocol, "queue.enq_batch", queue=queue, messages=[message]))["ok"]
+    client.unanswered.discard(payload)
     if is_done:
         client.messages[payload] = queue
 
@@ -65,7 +67,7 @@ async def process(client: Client, protocol: str) -> None:
     if told := await receive(client, protocol):
         operation = client.random.choice(("queue.ack", "queue.nack"))
         settled = await client.ask(protocol, operation, msg_id=told["msg_id"], receipt=told["receipt"])
-        if operation == "queue.ack" and settled["ok"]:
+        if operation == "queue.ack" and settled["ok"] and told["payload"] not in client.unanswered:
             del client.messages[told["payload"]]
 
 
