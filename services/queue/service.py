@@ -43,7 +43,7 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     node.on_pulse(Chore(loader.forget_removed, FORGET_MS, context.environment.clock_ms).run_if_due)
     largest = LargestQueues(context, node)
     guard = DiskGuard(context, node)
-    context.space.on_disk_space = guard.on_space
+    context.space.on_disk_measured = guard.on_measured
     context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
     context.metrics.mufakat_queue_dead_fullness_ratio.watch(lambda: dead_fullness(node.machine))
     metrics = QueueMetrics(context.metrics, node, wait_lists, deliveries)

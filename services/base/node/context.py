@@ -59,8 +59,8 @@ class SpaceStatus:
 
     #: The last successful measurement of the space on the data directory's file system.
     disk_space: DiskSpace | None = None
-    #: Receives each measurement. Set by the queue service.
-    on_disk_space: Callable[[DiskSpace], None] | None = None
+    #: Learns after each measurement whether the disk is short. Set by the queue service.
+    on_disk_measured: Callable[[bool], None] | None = None
     #: The data stops growing when less disk space than this is free.
     disk_margin_bytes: int = 0
     #: The memory limit of the process, and the one that the groups' limits need. 0 means no limit, or unknown.

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from .command import Command, CommandResult, Description
-from .room import Room
+from .room import Absent, Room
 
 #: What happens at a limit. "forgets" loses something that users expect to stay. "evicts" is normal operation.
 WhenFull = Literal["rejects", "forgets", "evicts"]
@@ -65,7 +65,7 @@ class SetLimits(Command[SetLimitsResult], frozen=True):
 class Limits:
     """The limits of one group's state machine."""
 
-    __slots__ = ("_set", "declared", "in_force", "room")
+    __slots__ = ("_set", "absent", "declared", "in_force", "room", "short_node")
 
     def __init__(self, declared: Iterable[Limit]) -> None:
         #: The declarations by name, in the order in which the documentation lists them.
@@ -77,6 +77,9 @@ class Limits:
         self._set: dict[str, int] = {}
         #: None unless memory or disk space is scarce. Replicated.
         self.room: Room | None = None
+        #: The other fields of the last `SetRoom`. Replicated, but only the nodes read them, not the state machines.
+        self.short_node = ""
+        self.absent: tuple[Absent, ...] = ()
         self.declare(declared)
 
     def declare(self, limits: Iterable[Limit]) -> None:

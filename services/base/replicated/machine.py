@@ -23,7 +23,7 @@ from .envelope import BATCH_OP, join_commands, unpack_command
 from .idempotency import LIMITS, NOT_DONE, REUSED, IdempotencyTable, result_of, stored_topic
 from .key_scopes import OUTDATED, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits, SetLimitsResult
-from .room import Footprint, Room, SetRoom
+from .room import Absent, Footprint, Room, SetRoom
 from .versions import (
     KNOWN,
     PAYLOAD_FILES_SINCE,
@@ -265,12 +265,14 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
         return archive.next_due_ms() if due_ms is None else min(due_ms, archive.next_due_ms())
 
     def snapshot(self) -> Iterator[bytes]:
-        """The records are: `{"version": version}` (only above `FIRST_VERSION`; with `"room"` if one is set), the
+        """The records are: `{"version": version}` (only above `FIRST_VERSION`; with what `SetRoom` has set), the
         limits (only if any were set), the number of stored responses, those responses, and the service's records."""
         count, stored = self.idempotency.snapshot()
         head: list[Any] = [{"version": self.version}] if self.version > FIRST_VERSION else []
         if room := self.limits.room:
             head[0]["room"] = list(room)
+        if self.limits.short_node or self.limits.absent:
+            head[0] |= {"short_node": self.limits.short_node, "absent": [*map(list, self.limits.absent)]}
         if limits := self.limits.row():
             head.append(limits)
         return chunks_of([*head, count], chain(stored, self.inner.snapshot(self.version)), self.version)
@@ -289,12 +291,12 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
             UnknownVersion: the snapshot has a newer log version than this release supports.
         """
         records = records_in(chunks)
-        count, version, room = next(records), self.begins, None
+        count, version, head = next(records), self.begins, {}
         if isinstance(count, dict):
-            version, room = self._checked(count["version"], "the snapshot has"), count.get("room")
+            version, head = self._checked(count["version"], "the snapshot has"), count
             count = next(records)
         idempotency, inner = self._empty_state(version)
-        inner.limits.room = room and Room(*room)
+        _set_room(inner.limits, Room(*head.get("room", ())), head.get("short_node", ""), head.get("absent", ()))
         if not isinstance(count, int):
             inner.limits.restore(count)
             count = next(records)
@@ -338,8 +340,7 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
         if type(command) is SetLimits:
             return self._set_limits(context, command)
         if type(command) is SetRoom:
-            room = Room(command.memory_bytes, command.disk_bytes)
-            self.limits.room = None if room == Room() else room
+            _set_room(self.limits, Room(command.memory_bytes, command.disk_bytes), command.short_node, command.absent)
             return {"ok": True}
         return self._raise_version(context, command)
 
@@ -368,3 +369,8 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
         for waiter, result in context.decided:
             self.idempotency.settle(waiter, result)
         context.decided.clear()
+
+
+def _set_room(limits: Limits, room: Room, short_node: str, absent: Iterable[Any]) -> None:
+    limits.room = None if room == Room() else room
+    limits.short_node, limits.absent = short_node, tuple([Absent(*each) for each in absent])

@@ -4,7 +4,7 @@ The leader derives the room from the nodes' measurements (`services.base.node.sp
 all replicas reject and evict the same data. The room applies in addition to the group's limits.
 """
 
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 from .command import Command, CommandResult, Description
 
@@ -45,9 +45,25 @@ class Footprint(NamedTuple):
     other_bytes: int = 0
 
 
+class Absent(NamedTuple):
+    """A voter that is stopped or behind, with the part of its last report that must survive restarts."""
+
+    node: str
+    #: The files that it must keep until it has caught up, and the space that remains for that.
+    kept_bytes: int
+    left_bytes: int
+
+
 class SetRoom(Command[CommandResult], frozen=True):
+    """Records the leader's decision about scarce space. It replaces the previous one."""
+
     OP = "set_room"
     DESCRIPTION = Description("node.set_room")
     SINCE = 16
+    FIELDS_SINCE: ClassVar = {"short_node": 20, "absent": 20}
     memory_bytes: int
     disk_bytes: int
+    #: A voter whose short disk stops the sends, or "".
+    short_node: str = ""
+    #: The fields of each `Absent`.
+    absent: tuple[tuple[str, int, int], ...] = ()

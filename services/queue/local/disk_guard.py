@@ -1,18 +1,16 @@
-"""Tells all nodes that a disk of the queue group is nearly full, so that sends stop while consumers can still drain.
+"""Announces short disks with `ReportDisk` entries, while the group may have a member of the previous release.
 
-A disk is *short* while less than its margin is free (`services.base.node.space.disk`). Every voter stores every
-message, so one short disk stops the sends at all nodes. A voter announces a short disk with `ReportDisk` entries.
-They change no replicated state: each node only notes them here, and decides before it proposes a send.
+These entries change no replicated state: each node only notes them here. From `REPORTS_SINCE` on, the leader names
+the short disk in the log instead (`services.base.node.space`).
 """
 
 from contextlib import suppress
 
-from mufakat_server.common.system.disk_space import DiskSpace
-from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.versions import REPORTS_SINCE
 
 from ..replicated.commands import ReportDisk
 from ..replicated.events import DISK_TOPIC, DiskEvent
@@ -20,9 +18,6 @@ from ..replicated.machine import QueueMachine
 
 #: A node repeats its report this often. A report expires, because its node may have stopped.
 REPORT_AGAIN_MS, REPORT_VALID_MS = 2_000, 15_000
-
-# Near the margin, each snapshot can end the shortage for a moment.
-logger = SparseLog(get_logger("services.queue.node.disk_guard"))
 
 
 class DiskGuard:
@@ -42,17 +37,10 @@ class DiskGuard:
             self.reports = {node: time_ms for node, time_ms in self.reports.items() if time_ms > oldest_ms}
         return min(self.reports, default=None)
 
-    def on_space(self, space: DiskSpace) -> None:
+    def on_measured(self, is_short: bool) -> None:
         context, node = self._context, self._node
-        # If a disk is full without warning, its node rejects all writes, and the other nodes continue without it.
-        is_full = not space.free_bytes and not self._is_short
-        if is_full or node.machine.version < ReportDisk.SINCE:
-            return
-        margin = context.space.disk_margin_bytes
-        is_short = space.free_bytes < margin and context.node_id in node.configuration.voters
-        if is_short and not self._is_short:
-            logger.warning("the disk is nearly full, so sends are rejected", free=space.free_bytes, margin=margin)
-        self._is_short = is_short
+        is_announced = ReportDisk.SINCE <= node.machine.version < REPORTS_SINCE
+        self._is_short = is_short and is_announced and context.node_id in node.configuration.voters
         if self._is_report_due() and not self._is_reporting:
             self._is_reporting = True
             context.background.start("report the disk space", self._report())

@@ -65,7 +65,8 @@ class Shortage(CommandResult, total=False):
 
 def may_lack_space(context: NodeContext, node: Replica[QueueMachine]) -> bool:
     """Returns False if `shortage` would find none. It is much cheaper."""
-    return bool(local_queues(context).disk_guard.reports) or node.machine.limits.room is not None
+    limits = node.machine.limits
+    return bool(limits.short_node or local_queues(context).disk_guard.reports) or limits.room is not None
 
 
 def shortage(
@@ -75,7 +76,7 @@ def shortage(
     effect: str = "no message was added",
 ) -> Shortage | None:
     """Returns the rejection of new data in `queues`, or None if the nodes have space for it."""
-    if (short := local_queues(context).disk_guard.short_node()) is not None:
+    if short := node.machine.limits.short_node or local_queues(context).disk_guard.short_node():
         return Shortage(
             reason="quota",
             detail=f"The disk of {short} is nearly full, so {effect}. Consume or purge messages, or free "

@@ -35,7 +35,7 @@ class GroupFiles(NamedTuple):
     #: An upper bound for the size of the state in a snapshot, and the size of its large payloads.
     state_bytes: int = 0
     payload_bytes: int = 0
-    #: The snapshot and the log that a stopped voter has. It must keep them until it has copied the current data.
+    #: The snapshot and the log of a voter that is stopped or behind. It must keep them until it has the current data.
     absent_bytes: int = 0
     members: int = 3
 

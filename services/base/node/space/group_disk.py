@@ -1,22 +1,22 @@
 """Keeps the files of one replica within the node's `DiskPlan`: requests snapshots, and bounds the log.
 
-A follower tells its leader by a beacon if it needs help. DESIGN.md has the reasons for these rules.
+Everything about other nodes comes from the group's `Decision`. DESIGN.md has the reasons for these rules.
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 
-from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.storage.disk_limits import DiskLimits, DiskUsage
 from mufakat_server.services.base.replicated.replica import HostedReplica
 
+from .decision import Decision, DiskState
 from .disk import DiskPlan, GroupFiles
 
-BEACON = b"disk"
-#: The bodies of a beacon. The sender needs an entry for its next snapshot; it is at its floor; it cannot catch up.
-IDLE, LOW, FULL = b"idle", b"low", b"full"
-#: A beacon counts for this long.
-VALID_MS = 15_000
+#: A disk counts as short for this long after it has last been measured and has accepted writes. Then the other nodes
+#: continue without it, as if it had stopped.
+SHORT_MS = 15_000
+#: A copy may use the reserves once the group has needed the follower for this long. A node that has just started has
+#: no reports yet.
+NEEDED_MS = 2_000
 #: The files are tidied while the node has less than this to spare. With this much for its log, it has no limit.
 SCARCE_BYTES, UNLIMITED_BYTES = 384 << 20, 200 << 20
 #: The shortest interval between two snapshots that take space, and between two that free space.
@@ -35,54 +35,53 @@ class GroupDisk:
         self._node = node
         #: The largest size of the data since this object last requested a snapshot, and the time of that request.
         self._peak_bytes, self._requested_ms = 0, -FREE_AGAIN_MS
-        #: The size of the snapshot and the log when all voters were last connected.
-        self._connected_bytes: int | None = None
         #: The size to which the files may grow at the floor; None above the floor.
         self._ceiling_bytes: int | None = None
         #: The free space that a follower keeps at the floor, and the `refused_index` of the last measurement.
         self._last_bytes = self._refused_index = 0
-        #: Leader: the time of the last `LOW` or `FULL` of each follower, and that of the last `FULL`.
-        self._low_ms: dict[str, int] = {}
-        self._full_ms = -VALID_MS
-        self._is_snapshot_owed = self._was_needed = False
-        node.peers.receive_beacons(BEACON, self._on_beacon)
+        #: The time since which the group has needed this replica, or None.
+        self._needed_ms: int | None = None
+        self._short_until_ms = self._wanted_index = 0
+        #: True if a snapshot was requested since a member has asked for one.
+        self._has_helped = False
+        self._state = DiskState()
 
-    def files(self, state_bytes: int | None, payload_bytes: int) -> GroupFiles:
-        """`state_bytes` is None while the state is being rebuilt."""
-        node, usage, is_complete = self._node, self._node.disk_usage(), self._are_all_connected()
-        if is_complete or self._connected_bytes is None:
-            self._connected_bytes = usage.snapshot_bytes + usage.log_bytes
-        state_bytes = usage.snapshot_bytes if state_bytes is None else state_bytes
-        absent_bytes, members = 0 if is_complete else self._connected_bytes, len(node.configuration.members)
-        return GroupFiles(usage, state_bytes, payload_bytes, absent_bytes, max(1, members))
+    @property
+    def state(self) -> DiskState:
+        """This replica's part of the node's report."""
+        return self._state._replace(is_short=self._node.now_ms() < self._short_until_ms)
 
-    def _are_all_connected(self) -> bool:
-        node = self._node
-        return all([each == node.id or node.peers.is_connected(each) for each in node.configuration.voters])
-
-    def update(self, plan: DiskPlan, files: GroupFiles, free_bytes: Callable[[], int]) -> None:
+    def update(self, plan: DiskPlan, files: GroupFiles, decision: Decision, free_bytes: Callable[[], int]) -> None:
         """Handles a measurement of the disk. `free_bytes` measures it again, and blocks."""
-        node, append_bytes = self._node, self._append_bytes(plan, files)
-        is_exhausted = append_bytes == 0 and self._is_stuck(files.usage)
-        # A node that has just started is not connected to all voters yet. So it waits for a second measurement.
-        was_needed, self._was_needed = self._was_needed, bool(node.leader) and self._is_needed()
-        is_needed, self._refused_index = was_needed and self._was_needed, files.usage.refused_index
+        node, usage, now_ms = self._node, files.usage, self._node.now_ms()
+        append_bytes = self._append_bytes(plan, files, decision)
+        is_exhausted = append_bytes == 0 and self._is_stuck(usage)
+        self._refused_index = usage.refused_index
+        self._needed_ms = (self._needed_ms or now_ms) if decision.is_needed and node.leader else None
+        is_needed = self._needed_ms is not None and now_ms - self._needed_ms >= NEEDED_MS
 
         def has_space(size: int, later_bytes: int) -> bool:
             # Other replicas may be copying to the same disk, so the plan's measurement is too old.
             return plan.has_space(size, later_bytes, free_bytes(), is_needed=is_needed)
 
         node.limit_disk(DiskLimits(append_bytes, max(STEP_BYTES, plan.log_bytes_max), is_exhausted, has_space))
-        if is_exhausted or files.usage.refused_bytes:
-            self._tell_leader(FULL)
-        elif self._ceiling_bytes is not None:
-            self._tell_leader(LOW)
-        if not files.usage.is_taking_snapshot and not node.is_rebuilding():
-            self._maybe_request_snapshot(plan, files)
+        if plan.free_bytes >= plan.margin_bytes:
+            self._short_until_ms = 0
+        elif plan.free_bytes and node.why_no_writes() is None:
+            self._short_until_ms = now_ms + SHORT_MS
+        if not usage.is_taking_snapshot and not node.is_rebuilding():
+            self._maybe_request_snapshot(plan, files, decision)
+        self._state = DiskState(
+            is_low=self._ceiling_bytes is not None,
+            is_full=is_exhausted or usage.refused_bytes > 0,
+            wanted_index=self._wanted_index,
+            kept_bytes=usage.snapshot_bytes + usage.log_bytes,
+            left_bytes=plan.free_bytes + usage.older_bytes + usage.payload_file_bytes,
+        )
 
     # The log
 
-    def _append_bytes(self, plan: DiskPlan, files: GroupFiles) -> int | None:
+    def _append_bytes(self, plan: DiskPlan, files: GroupFiles, decision: Decision) -> int | None:
         if plan.append_bytes > STEP_BYTES:
             self._ceiling_bytes = None
             return None if plan.append_bytes >= UNLIMITED_BYTES else plan.append_bytes
@@ -91,12 +90,13 @@ class GroupDisk:
         if self._ceiling_bytes is None:
             self._ceiling_bytes = usage.total_bytes + credit
             self._last_bytes = min(max(plan.floor_bytes // 2, LAST_BYTES_MIN), plan.free_bytes // 2)
-        elif usage.total_bytes + credit // 2 >= self._ceiling_bytes and self._may_grow(plan, files):
+        elif usage.total_bytes + credit // 2 >= self._ceiling_bytes and self._may_grow(plan, files, decision):
             self._ceiling_bytes = usage.total_bytes + credit
-            self._maybe_hand_over()
+            # A leader must append every entry, so it moves its role to a voter that has more space.
+            self._node.leave_leadership(decision.avoided)
         return max(0, min(credit, self._ceiling_bytes - usage.total_bytes))
 
-    def _may_grow(self, plan: DiskPlan, files: GroupFiles) -> bool:
+    def _may_grow(self, plan: DiskPlan, files: GroupFiles, decision: Decision) -> bool:
         """Returns True if the replica gets another credit.
 
         A completely full disk could take no further snapshot. So the replica reserves space for two: its own, and a
@@ -109,32 +109,22 @@ class GroupDisk:
         if files.usage.is_taking_snapshot:
             return False
         can_recover = free_bytes >= min(files.first_bytes, self._last_bytes)
-        return self._node.leads or (self._is_needed() and (can_recover or self._are_all_connected()))
-
-    def _is_needed(self) -> bool:
-        """Returns True if the other voters are no majority, or have not committed what this one refused earlier."""
-        status = self._node.status()
-        others = [each for each in status.voters if each in status.connected]
-        is_stalled = self._refused_index > max(status.heard_commit_index, status.commit_index)
-        return is_stalled or 2 * len(others) <= len(status.voters)
+        return self._node.leads or (decision.is_needed and (can_recover or not decision.awaits_voter))
 
     def _is_stuck(self, usage: DiskUsage) -> bool:
         """Returns True if the follower has refused entries a while ago, and no running snapshot will make space."""
         return self._refused_index > self._node.status().last_index and not usage.is_taking_snapshot
 
-    def _maybe_hand_over(self) -> None:
-        """A leader must append every entry, so it moves its role to a voter that has more space."""
-        oldest_ms = self._node.now_ms() - VALID_MS
-        self._node.leave_leadership(avoided=[voter for voter, low_ms in self._low_ms.items() if low_ms > oldest_ms])
-
     # Snapshots
 
-    def _maybe_request_snapshot(self, plan: DiskPlan, files: GroupFiles) -> None:
+    def _maybe_request_snapshot(self, plan: DiskPlan, files: GroupFiles, decision: Decision) -> None:
         node, usage, now_ms = self._node, files.usage, self._node.now_ms()
         size, waited_ms = files.state_bytes + files.payload_bytes, now_ms - self._requested_ms
         self._peak_bytes = max(self._peak_bytes, size)
         has_shrunk = _is_step(self._peak_bytes - size, size)
-        is_for_follower = node.leads and now_ms - self._full_ms < VALID_MS and (has_shrunk or self._is_snapshot_owed)
+        is_asked = node.leads and decision.wants_snapshot
+        self._has_helped &= is_asked
+        is_for_follower = is_asked and (has_shrunk or not self._has_helped)
         is_outdated = _is_step(usage.snapshot_bytes - files.next_bytes, files.next_bytes)
         frees_space = plan.spare_bytes < SCARCE_BYTES and (
             has_shrunk
@@ -148,31 +138,10 @@ class GroupDisk:
             (takes_space or frees_credit) and waited_ms >= TAKE_AGAIN_MS
         )
         if is_due and files.first_bytes <= plan.free_bytes:
-            self._peak_bytes, self._requested_ms, self._is_snapshot_owed = size, now_ms, False
+            self._peak_bytes, self._requested_ms, self._has_helped = size, now_ms, is_asked
             node.request_snapshot(drop_log=is_for_follower)
             if not usage.new_log_bytes:
-                self._tell_leader(IDLE)
-
-    # Beacons
-
-    def _tell_leader(self, body: bytes) -> None:
-        node = self._node
-        if node.leader == node.id:
-            self._on_beacon(node.id, body)
-        elif node.leader:
-            node.peers.send_beacon(node.leader, BEACON, body)
-
-    def _on_beacon(self, sender: str, body: bytes) -> None:
-        now_ms = self._node.now_ms()
-        if body == IDLE:
-            # Two snapshots cannot have the same index.
-            with suppress(ProposalRefused):
-                self._node.leader_log.advance_time()
-            return
-        self._low_ms[sender] = now_ms
-        if body == FULL:
-            self._is_snapshot_owed |= now_ms - self._full_ms >= VALID_MS
-            self._full_ms = now_ms
+                self._wanted_index = node.applied_index() + 1
 
 
 def _is_step(change_bytes: int, size: int) -> bool:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from mufakat_server.common.system.disk_space import CHECK_SECONDS, DiskSpace
 from mufakat_server.common.system.memory import release_free_memory
-from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.raft.events import CURRENT_TOPIC
 from mufakat_server.services.base.replicated.replica import HostedReplica
 from mufakat_server.services.base.replicated.room import AMPLE, Footprint, Room
@@ -16,7 +16,7 @@ from .disk import DiskPlan, GroupFiles, plan_disk
 from .group_disk import UNLIMITED_BYTES, GroupDisk
 from .memory import MemoryGauge, needed_bytes
 from .reclaiming import Reclaimer, is_release_quick
-from .rooms import GroupRoom
+from .reports import GroupReports
 
 #: Data grows at most at this rate. A resource is scarce if it could run out within a second.
 FILL_BYTES_PER_S = 128 << 20
@@ -29,6 +29,8 @@ ROOM_BYTES_MIN, GUARANTEED_DIVISOR = 1 << 20, 16
 RELEASE_AGAIN_MS = 10_000
 
 logger = get_logger("services.node.space")
+# Near the margin, each snapshot can end the shortage for a moment.
+shortages = SparseLog(logger)
 
 
 class SpaceGuard:
@@ -36,8 +38,8 @@ class SpaceGuard:
 
     def __init__(self, context: NodeContext, nodes: Mapping[str, HostedReplica], backlogs: Collection[str]) -> None:
         self._context, self._nodes, self._backlogs = context, nodes, backlogs
-        self._rooms = {
-            group: GroupRoom(node, context.background, needs_all=group in backlogs)
+        self._reports = {
+            group: GroupReports(node, context.background, is_backlog=group in backlogs)
             for group, node in self._nodes.items()
         }
         self._memory = MemoryGauge(0)
@@ -48,6 +50,7 @@ class SpaceGuard:
         self._planned_bytes = 0
         #: True if the estimates cannot wait for the next measurement of the disk.
         self._is_watching = False
+        self._was_short = False
         self._release_due_ms = self._collection_due_ms = 0
         for node in list(self._nodes.values())[:1]:
             node.on_pulse(self._on_pulse)
@@ -65,20 +68,26 @@ class SpaceGuard:
         plan = self._disk = plan_disk(space, files.values())
         self._planned_bytes, context.space.disk_margin_bytes = self._live_bytes(footprints), plan.margin_bytes
         for group, each in files.items():
-            self._disks[group].update(plan, each, self._free_bytes)
+            self._disks[group].update(plan, each, self._reports[group].decision, self._free_bytes)
         sizes = {group: _state_bytes(self._nodes[group], each) for group, each in footprints.items()}
         self._reclaimer.update(sizes, context.environment.resident_bytes())
         self._check_memory_limit(footprints)
         self._update(footprints)
-        if context.space.on_disk_space is not None:
-            context.space.on_disk_space(space)
+        is_short = any([self._disks[group].state.is_short for group in self._nodes if group in self._backlogs])
+        if is_short and not self._was_short:
+            shortages.warning(
+                "the disk is nearly full, so sends are rejected", free=plan.free_bytes, margin=plan.margin_bytes
+            )
+        self._was_short = is_short
+        if context.space.on_disk_measured is not None:
+            context.space.on_disk_measured(is_short)
         left_bytes = plan.spare_bytes
         if plan.append_bytes < UNLIMITED_BYTES:
             left_bytes = min(left_bytes, plan.append_bytes)
         return max(left_bytes / FILL_BYTES_PER_S, CHECK_SECONDS_MIN)
 
     def _on_pulse(self) -> None:
-        if self._is_watching or any([each.estimates for each in self._rooms.values()]):
+        if self._is_watching:
             self._update(self._footprints())
 
     def _footprints(self) -> dict[str, Footprint]:
@@ -90,11 +99,14 @@ class SpaceGuard:
 
     def _files(self, group: str, footprint: Footprint | None) -> GroupFiles:
         node = self._nodes[group]
+        usage, reserve_bytes = node.disk_usage(), self._reports[group].decision.reserve_bytes
+        files = GroupFiles(usage, usage.snapshot_bytes, 0, reserve_bytes, max(1, len(node.configuration.members)))
         if footprint is None or node.is_rebuilding():
-            return self._disks[group].files(None, 0)
+            return files
         # Before log version 14, a snapshot contains the large payloads.
         in_files = 0 if node.machine.payloads is None else footprint.payload_bytes
-        return self._disks[group].files(_state_bytes(node, footprint) + footprint.payload_bytes - in_files, in_files)
+        state_bytes = _state_bytes(node, footprint) + footprint.payload_bytes - in_files
+        return files._replace(state_bytes=state_bytes, payload_bytes=in_files)
 
     def _free_bytes(self) -> int:
         """Measures the disk on a snapshot thread."""
@@ -141,13 +153,17 @@ class SpaceGuard:
         return environment.resident_bytes()
 
     def _update(self, footprints: dict[str, Footprint]) -> None:
+        rooms = self._rooms(footprints)
+        for group, reports in self._reports.items():
+            reports.update(rooms.get(group), self._disks[group].state)
+
+    def _rooms(self, footprints: dict[str, Footprint]) -> dict[str, Room]:
+        """Estimates the data that fits into each group, and limits the logs."""
         live_bytes = self._live_bytes(footprints)
         # A state that is being loaded takes memory, but cannot be counted yet. The last estimate stays in effect.
         if any([node.is_rebuilding() for node in self._nodes.values()]):
-            for each in self._rooms.values():
-                each.repeat()
             self._is_watching = True
-            return
+            return {}
         capacity, log_bytes_max = AMPLE, self._disk.log_bytes_max
         if self._memory.limit_bytes:
             capacity = self._memory.capacity(self._resident_bytes(live_bytes), live_bytes)
@@ -155,15 +171,16 @@ class SpaceGuard:
         in_memory, on_disk = capacity - live_bytes, self._planned_bytes + self._disk.growth_bytes - live_bytes
         share = capacity // GUARANTEED_DIVISOR
         self._is_watching = in_memory - share < CHECK_SECONDS * FILL_BYTES_PER_S or on_disk < FILL_BYTES_PER_S
+        rooms = {}
         for group, footprint in footprints.items():
             node, used = self._nodes[group], footprint.data_bytes
             node.limit_log(log_bytes_max)
             if group in self._backlogs:
-                room = Room(_room(used, in_memory - share, share))
+                rooms[group] = Room(_room(used, in_memory - share, share))
             else:
-                room = Room(_room(used, in_memory, share), _room(used, on_disk))
-            self._rooms[group].update(room, footprint)
-            self._is_watching |= node.machine.limits.room is not None
+                rooms[group] = Room(_room(used, in_memory, share), _room(used, on_disk))
+            self._is_watching |= node.machine.limits.room is not None or self._disks[group].state.is_short
+        return rooms
 
 
 def _room(used_bytes: int, growth_bytes: int, least_bytes: int = 0) -> int:

@@ -1,0 +1,146 @@
+"""Exchanges the reports of a group's members, and has the current decision. The leader writes it into the log."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from msgspec import to_builtins
+
+from mufakat_server.common.system.runtime import Background
+from mufakat_server.common.wire import WireError, pack, unpacker
+from mufakat_server.raft.core.errors import ProposalRefused
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.replica import HostedReplica
+from mufakat_server.services.base.replicated.room import Absent, Room, SetRoom
+from mufakat_server.services.base.replicated.versions import REPORTS_SINCE
+
+from .decision import Decision, DiskState, Member, Report, decide
+from .old_members import OldMembers
+
+BEACON = b"space"
+#: A node repeats an unchanged report at this interval. A report is recent for `VALID_MS`.
+REPEAT_MS, VALID_MS = 1_000, 15_000
+#: The leader ignores a change below `unused room // UNUSED_DIVISOR` or `room // WHOLE_DIVISOR`, to save log entries.
+UNUSED_DIVISOR, WHOLE_DIVISOR = 4, 64
+#: For the same reason, it records the files of absent voters only in steps of this size.
+KEPT_BYTES_MIN = 1 << 20
+
+_unpack_report = unpacker(Report)
+
+
+class GroupReports:
+    def __init__(self, node: HostedReplica, background: Background, *, is_backlog: bool) -> None:
+        self._node, self._background, self._is_backlog = node, background, is_backlog
+        #: None until the disk is measured.
+        self.own: Report | None = None
+        self.decision = Decision()
+        #: The last report of each member and its time, and the substitute for a member that has sent none.
+        self._received: dict[str, tuple[Report, int]] = {}
+        self._assumed: dict[str, Report] = {}
+        #: The time of the next repetition, and the index that must be committed by then.
+        self._due_ms = self._due_index = 0
+        self._is_proposing = False
+        self._old_members = OldMembers(node, VALID_MS)
+        node.peers.receive_beacons(BEACON, self._on_beacon)
+        node.on_pulse(self._on_pulse)
+
+    def update(self, room: Room | None, disk: DiskState) -> None:
+        """Takes this node's measurements. Without `room`, the last one stays."""
+        node, old = self._node, self.own or Report(keeps_up=False)
+        if (report := Report(room or old.room, disk, old.keeps_up)) != self.own:
+            self._publish(report)
+        if disk.is_short != old.disk.is_short:
+            # A beacon leaves with the next pulse, and the disk keeps filling until then.
+            node.hurry_pulse(node.now_ms())
+            node.wake()
+
+    def _on_pulse(self) -> None:
+        node = self._node
+        if self.own is not None and node.now_ms() >= self._due_ms:
+            status = node.status()
+            keeps_up = bool(node.leader) and node.is_current and status.commit_index >= self._due_index
+            self._due_index = status.last_index if node.leads else status.heard_commit_index
+            self._due_ms = node.now_ms() + REPEAT_MS
+            self._publish(self.own._replace(keeps_up=keeps_up))
+
+    def _publish(self, own: Report) -> None:
+        node, body, self.own = self._node, pack(to_builtins(own)), own
+        # All members get the report, so that a new leader comes to the same decision.
+        for name in node.configuration.members:
+            if name != node.id:
+                node.peers.send_beacon(name, BEACON, body)
+        if node.machine.version < REPORTS_SINCE:
+            self._old_members.send(own.room)
+        self._decide(own)
+
+    def _on_beacon(self, sender: str, body: bytes) -> None:
+        with suppress(WireError):
+            self._received[sender] = _unpack_report(body), self._node.now_ms()
+        if self.own is not None:
+            self._decide(self.own)
+
+    def _member(self, name: str, own: Report) -> Member:
+        node, machine = self._node, self._node.machine
+        report, received_ms = self._received.get(name, (None, 0))
+        is_connected = node.peers.is_connected(name)
+        if report is not None and node.now_ms() - received_ms < VALID_MS:
+            return Member(report, is_connected)
+        if is_connected and machine.version < REPORTS_SINCE:
+            self._assumed[name] = self._old_members.report_of(name, own)
+            return Member(self._assumed[name])
+        for each in machine.limits.absent if machine.has_state and report is None else ():
+            if each.node == name:
+                report = Report(disk=DiskState(kept_bytes=each.kept_bytes, left_bytes=each.left_bytes))
+        # A voter that the log does not list has kept up until this node stopped, so it has about the same files.
+        return Member(report or self._assumed.setdefault(name, own), is_connected, is_recent=False)
+
+    def _decide(self, own: Report) -> None:
+        node, configuration = self._node, self._node.configuration
+        members = {name: self._member(name, own) for name in configuration.members if name != node.id}
+        members[node.id] = Member(own)
+        self.decision = decide(node.id, configuration.voters, members, is_backlog=self._is_backlog)
+        if not node.leads or not node.has_applied_term() or not node.machine.has_state:
+            return
+        if node.leader_log.last_index() < self.decision.wanted_index:
+            with suppress(ProposalRefused):
+                node.leader_log.advance_time()
+        if node.machine.version >= SetRoom.SINCE and not self._is_proposing and (command := self._change(own)):
+            self._is_proposing = True
+            self._background.start("set the room", self._propose(command))
+
+    def _change(self, own: Report) -> SetRoom | None:
+        """Returns the command that records the decision, unless the log has nearly the same one."""
+        machine, decision = self._node.machine, self.decision
+        limits, footprint = machine.limits, machine.inner.footprint()
+        old, used = limits.room or Room(), footprint.data_bytes
+        memory, disk = decision.room or old
+        # The reserves for workers start at the room. So it never falls below the data that must stay, and it does not
+        # rise when workers use them.
+        memory = max(memory, min(old.memory_bytes, used - footprint.evictable_bytes))
+        disk = max(disk, min(old.disk_bytes, used))
+        is_new = _differs(memory, old.memory_bytes, used) or _differs(disk, old.disk_bytes, used)
+        if machine.version < REPORTS_SINCE:
+            return SetRoom(memory, disk) if is_new else None
+        absent = [each for each in decision.absent if max(each.kept_bytes, own.disk.kept_bytes) >= KEPT_BYTES_MIN]
+        is_new |= decision.short_node != limits.short_node or _steps(absent) != _steps(limits.absent)
+        return (
+            SetRoom(memory, disk, decision.short_node, tuple([(name, kept, left) for name, kept, left in absent]))
+            if is_new
+            else None
+        )
+
+    async def _propose(self, command: SetRoom) -> None:
+        try:
+            # After a failure, the next report tries again.
+            with suppress(RaftError):
+                await propose(self._node, command, is_cleanup=True)
+        finally:
+            self._is_proposing = False
+
+
+def _differs(new: int, old: int, used: int) -> bool:
+    return abs(new - old) > max((new - used) // UNUSED_DIVISOR, new // WHOLE_DIVISOR)
+
+
+def _steps(absent: Iterable[Absent]) -> dict[str, int]:
+    return {each.node: each.kept_bytes // KEPT_BYTES_MIN for each in absent}

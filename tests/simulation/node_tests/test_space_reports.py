@@ -1,0 +1,138 @@
+"""Tests on simulated nodes what a group learns from the reports about space, and what it remembers."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from mufakat_server.raft.group.versions import Versions
+from mufakat_server.services.base.node.space import reports
+from mufakat_server.services.base.replicated.versions import KNOWN, REPORTS_SINCE
+from mufakat_server.services.simulation.disk import Volume
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.monitoring.actions import leader_first, post
+
+pytestmark = pytest.mark.long
+MIB = 1 << 20
+
+
+@contextmanager
+def cluster(group):
+    with mufakat_world(seed=5, groups=(group,), settings={"MUFAKAT_HEARTBEAT_MS": "100"}) as world:
+        world.until_all_serve()
+        world.sleep(3)
+        yield world
+        assert world.failures == []
+
+
+def ask(world, node, path, **body):
+    return world.run(post(world, node.name, path, **body))
+
+
+def push(world, node):
+    return ask(world, node, "/queue/push", queue="q", payload=1)
+
+
+def test_a_follower_takes_a_snapshot_that_fits_only_once_if_the_third_node_is_empty():
+    with cluster("cache") as world:
+        leader, small, third = leader_first(world, "cache")
+        Volume(12 * MIB, [small.disk])
+        small.kill()
+        for number in range(16):
+            assert ask(world, leader, "/cache/put", key=f"k{number}", val="x" * 400_000)["ok"]
+        leader.context.nodes["cache"].request_snapshot(drop_log=True)
+        world.sleep(2)
+        small.start()
+        world.sleep(8)
+        follower = small.context.nodes["cache"]
+        assert "not enough disk space" in follower.status().not_ready_reason
+
+        third.lose_disk()
+        third.start()
+
+        world.until(lambda: follower.snapshotter.installed, 30, "the follower has the snapshot")
+        world.sleep(3)
+        assert ask(world, leader, "/cache/delete", key="k0")["deleted"]
+
+
+def test_the_reserve_for_a_stopped_voter_survives_a_restart_of_all_others_and_ends_with_its_return():
+    with cluster("cache") as world:
+        *others, stopped = leader_first(world, "cache")
+        for node in world.nodes.values():
+            Volume(64 * MIB, [node.disk])
+        world.sleep(6)
+        for number in range(10):
+            assert ask(world, others[0], "/cache/put", key=f"k{number}", val="x" * 400_000, tags=["all"])["ok"]
+        world.sleep(8)
+        stopped.kill()
+        assert ask(world, others[0], "/cache/invalidate", tag="all")["ok"]
+        world.sleep(25)
+        before = [each.context.space.disk_margin_bytes for each in others]
+
+        for node in others:
+            node.kill()
+            node.start()
+        world.sleep(12)
+
+        assert [each.context.space.disk_margin_bytes for each in others] == pytest.approx(before, abs=MIB // 4)
+        stopped.start()
+        world.sleep(12)
+        assert all(each.context.space.disk_margin_bytes < min(before) - MIB for each in others)
+        assert others[0].context.nodes["cache"].machine.limits.absent == ()
+
+
+def test_a_short_disk_needs_one_entry_however_long_it_lasts():
+    with cluster("queue") as world:
+        leader, short, _ = leader_first(world, "queue")
+        replica = leader.context.nodes["queue"]
+        short.disk.free_bytes = 200 * MIB
+        world.sleep(30)
+        before = replica.applied_index()
+
+        world.sleep(30)
+
+        assert (replica.machine.limits.short_node, replica.applied_index()) == (short.name, before)
+
+
+def test_a_short_disk_that_hangs_stops_counting():
+    with cluster("queue") as world:
+        leader, short, _ = leader_first(world, "queue")
+        short.disk.free_bytes = 200 * MIB
+        world.sleep(6)
+        assert not push(world, leader)["ok"]
+
+        short.disk.hang()
+        world.sleep(17)
+
+        assert push(world, leader)["ok"]
+
+
+@pytest.fixture
+def version_max(monkeypatch):
+    """The log stays at the version in this list, as if one member supported no higher one."""
+    version, known_to_all = [REPORTS_SINCE - 1], Versions._known_to_all
+    monkeypatch.setattr(Versions, "_known_to_all", lambda each: min(known_to_all(each), *version))
+    return version
+
+
+@pytest.mark.parametrize("limit", [None, "memory_room_bytes"], ids=["disk", "memory"])
+def test_members_without_reports_stop_the_sends_until_the_log_version_rises(monkeypatch, version_max, limit):
+    monkeypatch.setattr("mufakat_server.services.base.node.space.guard.ROOM_BYTES_MIN", 20_000)
+    with cluster("queue") as world:
+        leader, short, _ = nodes = leader_first(world, "queue")
+        assert ask(world, leader, "/queue/enq_batch", queue="q", messages=[{"payload": 1}] * 1_000)["ok"]
+        with monkeypatch.context() as old_release:
+            old_release.setattr(reports, "BEACON", b"unknown")
+            world.sleep(reports.VALID_MS / 1000)
+            if limit:
+                short.memory_limit_bytes, short.resident_bytes = 100 * MIB, 70 * MIB
+            else:
+                short.disk.free_bytes = 200 * MIB
+            world.sleep(7)
+            before = [push(world, node) for node in nodes]
+        version_max[0] = KNOWN
+        world.sleep(20)
+        after = [push(world, node) for node in nodes]
+
+        assert {(each["reason"], each.get("limit")) for each in (*before, *after)} == {("quota", limit)}
+        assert leader.context.nodes["queue"].machine.version == KNOWN
+        assert not leader.context.services.queue.disk_guard.reports
