@@ -25,4 +25,43 @@ BUGS = (
         group=SPACE,
         symptom="a follower keeps a consumed backlog until it has the new one, and both do not fit",
     ),
+    Bug(
+        "follower_keeps_rejected_snapshot",
+        "raft.snapshots.transfer:SnapshotReceiving._maybe_discard",
+        "if self._storage.snapshots_after(index):",
+        "if self._storage.snapshots_after(index) and self.__dict__.pop('has_abandoned', False):",
+        group=SPACE,
+        symptom="a follower deletes only an abandoned snapshot. After a rejected one, the next one does not fit",
+        also=(
+            (
+                "raft.snapshots.transfer:SnapshotReceiving._abandon_copy",
+                "copy.cancel()",
+                "copy.cancel(); self.has_abandoned = True",
+            ),
+        ),
+    ),
+    Bug(
+        "stalled_transfer_never_ends",
+        "raft.snapshots.transfer:SnapshotSending._stream",
+        "core.now_ms - advanced_ms > STALL_MS",
+        "False",
+        group=SPACE,
+        symptom="the leader keeps a drained backlog for a follower whose disk hangs",
+    ),
+    Bug(
+        "connected_voter_counts_as_help",
+        f"{_SPACE}.decision:decide",
+        "len(helping - {own_id})",
+        "len([name for name in voters if name != own_id and members[name].is_connected])",
+        group=SPACE,
+        symptom="a follower refuses a snapshot that fits, because an empty node seems to replace it",
+    ),
+    Bug(
+        "restart_forgets_absent_voter",
+        f"{_SPACE}.reports:GroupReports._member",
+        "if each.node == name:",
+        "if False:",
+        group=SPACE,
+        symptom="restarted nodes accept a backlog that a stopped voter cannot copy",
+    ),
 )

@@ -45,12 +45,14 @@ class Client:
         self._locks: list[str] = []
         self._stored: dict[str, int] = {}
         self._payloads = {text("m", 500)}
+        #: The nodes that run, but have a hung or an empty disk.
+        self.avoided: set[str] = set()
 
     # Requests
 
     def _any_node(self, group: str) -> str:
-        nodes = self._world.nodes
-        return self._random.choice([name for name in self._layout.members(group) if nodes[name].is_running])
+        running = [name for name in self._layout.members(group) if self._world.nodes[name].is_running]
+        return self._random.choice([name for name in running if name not in self.avoided])
 
     async def _send(self, group: str, path: str, body: dict[str, Any] | None = None, node: str = "") -> Any:
         url, timeout = self._world.url(node or self._any_node(group)) + path, aiohttp.ClientTimeout(total=10)
@@ -139,6 +141,16 @@ class Client:
         return was_full
 
     # Operations that must always succeed
+
+    async def write_all(self, kind: str, size: int, within_s: float) -> None:
+        """Stores this much data, and repeats the rejected requests."""
+        until_s = self._world.loop.time() + within_s
+        while size > 0:
+            sent, reason = await getattr(self, kind)()
+            if reason and self._world.loop.time() > until_s:
+                raise KeepsFailing(f"the emptied group cannot be filled again: {reason}")
+            size -= 0 if reason else sent
+            await asyncio.sleep(1 if reason else sent / BYTES_PER_S)
 
     async def probe(self, group: str) -> None:
         """Reads, removes a little data, and takes a backup."""

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from random import Random
 
+from mufakat_server.services.base.node.space.disk import MARGIN_DIVISOR
 from mufakat_server.services.simulation.disk import Volume
 from mufakat_server.services.simulation.world import World
 from tests.simulation.harness.plan import REDIS_PORT, SERVICES
@@ -43,6 +44,14 @@ class Layout:
     @property
     def small_node(self) -> str:
         return f"n{1 + self.seed % 3}" if self.kind == UNEQUAL else ""
+
+    @property
+    def usable_bytes(self) -> int:
+        """The space of the smallest node, without the margin and a short log. Ample space is not filled."""
+        if self.kind == AMPLE:
+            return 8 * MIB
+        size = self.node_bytes // (2 if self.small_node else 1)
+        return size - (size + self.other_bytes) // MARGIN_DIVISOR - 2 * MIB
 
     def members(self, group: str) -> list[str]:
         first = 3 * self.groups.index(group) if self.is_separated else 0
