@@ -19,7 +19,7 @@ from tests.helpers import eventually
 from tests.library.blocking import warm_up
 from tests.library.paths import HIT, InThreads
 from tests.library.scripted import ScriptedNode, concurrently, scripted
-from tests.packet_loss import drop_packets, needs_linux
+from tests.packet_loss import bytes_on_the_way, drop_packets, needs_linux
 from tests.tls import Authority
 
 pytestmark = [pytest.mark.long, needs_linux]
@@ -53,9 +53,7 @@ class LossyNode(ScriptedNode):
                 drop_packets(each.get_extra_info("socket"))
 
     def bytes_on_the_way(self) -> int:
-        """Returns the bytes that the kernel still tries to deliver to this node."""
-        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-        return sum(int(row[4].partition(":")[0], 16) for row in rows if row[2].endswith(f":{self.port:04X}"))
+        return bytes_on_the_way(self.port)
 
 
 @asynccontextmanager
@@ -219,3 +217,32 @@ async def test_forked_child_neither_resets_a_connection_nor_keeps_it_after_its_p
                 parent.stdin.close()
                 await parent.stdout.read()
                 await parent.wait()
+
+
+DAEMON = """
+import os, sys, warnings
+import mufakat.sync
+
+warnings.simplefilter("ignore")
+client = mufakat.sync.connect(sys.argv[1])
+client.cache().put("k", 1)
+if not os.fork():
+    # A daemon closes all inherited descriptors, so its own files get their numbers.
+    os.closerange(3, 100)
+    files = [os.dup(1) for _ in range(30)]
+    if not os.fork():
+        for each in files:
+            os.write(each, b"x")
+    os._exit(0)
+os.wait()
+"""
+
+
+async def test_second_fork_keeps_the_files_that_have_the_numbers_of_inherited_connections():
+    async with lossy_node("stream") as node:
+        command = sys.executable, "-c", DAEMON, node.address
+        program = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+
+        written, _ = await asyncio.wait_for(program.communicate(), 30)
+
+    assert written == b"x" * 30

@@ -94,6 +94,8 @@ _connectors: WeakSet[ResettingConnector] = WeakSet()
 def _on_forked() -> None:
     """Redirects the child's descriptors to /dev/null. Their transports may still close these numbers."""
     numbers = {each.fileno() for connector in tuple(_connectors) for each in tuple(connector.sockets.values())} - {-1}
+    # The child may reuse the numbers for its own files, which its next fork must keep.
+    _connectors.clear()
     if numbers:
         nothing = os.open(os.devnull, os.O_RDWR)
         for number in numbers:
