@@ -147,6 +147,24 @@ async def test_renewals_and_waiting_requests_pass_a_full_stream():
         assert len(node.of("queue.push")) == LIMIT
 
 
+@pytest.mark.parametrize("operation", ["queue.ack", "queue.nack", "queue.reject", "lock.release"])
+async def test_calls_that_end_a_job_or_a_lock_get_the_next_room(operation):
+    """Otherwise a burst of calls would delay other clients, and `close` would give up before it has released."""
+
+    async def many(operation: str, count: int) -> None:
+        await asyncio.gather(*(client.ask(operation, {"number": number}) for number in range(count)))
+
+    async with limited(queue_reject={}) as (client, node), concurrently(many("queue.push", 3 * LIMIT)):
+        pushed = await node.wait_asked("queue.push", LIMIT)
+        async with concurrently(many(operation, 3)):
+            await eventually(lambda: client.calls.nodes.chosen("queue")._line.count == 2 * LIMIT + 3)
+
+            await pushed.answer(msg_id="1")
+
+            await node.wait_asked("queue.push", LIMIT + 1)
+            assert node.values_of(operation, "number") == [0, 1, 2]
+
+
 @pytest.mark.long
 async def test_call_that_found_no_room_was_not_executed():
     async with limited(timeout=0.5, **{"$cancel": None}) as (client, _):

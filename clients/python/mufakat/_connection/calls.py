@@ -237,7 +237,7 @@ class Calls:
                         continue
                     if isinstance(link, WebSocketLink) and not link.has_room(operation, wait):
                         tried = FailedAttempt(error_of(link.no_room()))
-                        await link.wait_room()
+                        await link.wait_room(operation)
                         if not link.is_open:
                             tried = FailedAttempt(Unavailable(f"The connection to {link.address} was lost."))
                             continue

@@ -15,32 +15,37 @@ Result = TypeVar("Result")
 
 
 class Waiters:
-    """A line of waiting tasks."""
+    """A line of waiting tasks. Urgent tasks are woken before all others."""
 
     def __init__(self) -> None:
         self._asleep: OrderedDict[asyncio.Future[None], None] = OrderedDict()
+        self._urgent: OrderedDict[asyncio.Future[None], None] = OrderedDict()
         #: Number of tasks in `wait`, including those that were woken but have not run yet.
         self.count: int = 0
 
-    async def wait(self) -> None:
+    async def wait(self, *, is_urgent: bool = False) -> None:
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._asleep[woken] = None
+        line = self._urgent if is_urgent else self._asleep
+        line[woken] = None
         self.count += 1
         try:
             await woken
         finally:
             self.count -= 1
-            self._asleep.pop(woken, None)
+            line.pop(woken, None)
 
     def wake(self, awake_max: int) -> None:
         """Wakes the oldest tasks, until `awake_max` are about to run."""
-        while self._asleep and self.count - len(self._asleep) < awake_max:
-            woken, _ = self._asleep.popitem(last=False)
+        while (line := self._urgent or self._asleep) and self._awake_count() < awake_max:
+            woken, _ = line.popitem(last=False)
             if not woken.done():
                 woken.set_result(None)
 
     def wake_all(self) -> None:
         self.wake(self.count)
+
+    def _awake_count(self) -> int:
+        return self.count - len(self._urgent) - len(self._asleep)
 
 
 class Flag:

@@ -74,6 +74,8 @@ EVENT = 100
 SOCKET_ID = 0
 #: A request of these operations may have a large frame of its own.
 LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
+#: These operations end a job or a lock. They get room first, because other clients wait for them.
+RELEASES = frozenset({"queue.ack", "queue.nack", "queue.reject", "lock.release"})
 #: A read below this size is written at once if no other request is pending. That saves the writing task.
 LONE_BYTES = 512
 #: An older node has one limit for all requests of a stream. Waiting requests may use this percentage of it, so that
@@ -180,11 +182,11 @@ class WebSocketLink:
         """Returns False if the request must first `wait_room`. A node limits waiting requests separately."""
         return len(self._counted) + self._line.count < self._counted_max or wait > 0 or operation in RENEWALS
 
-    async def wait_room(self) -> None:
+    async def wait_room(self, operation: str) -> None:
         """Waits until the node has room for one request, or the connection is lost. The caller must send at once."""
         if self._lost is None:
             self._watch_silence()
-            await self._line.wait()
+            await self._line.wait(is_urgent=operation in RELEASES)
 
     def no_room(self) -> Mapping[str, Any]:
         """Returns the error response for a request whose time has ended in `wait_room`."""
