@@ -18,10 +18,11 @@ from redis import Redis
 from bench.node import wait_all_ready
 from tests.chaos.clients.campaign import BEGIN_SECONDS_MAX, wait_for_answers
 from tests.chaos.clients.programs import documented_file
+from tests.chaos.clients.proxies import proxy_of
 from tests.chaos.clients.redis_clients import clients_of
 from tests.cluster.tools import NODES, free_node_port, free_port, start_node, wait_until
 from tests.languages import make_program
-from tests.packet_loss import accept_packets, drop_packets, needs_linux
+from tests.packet_loss import accept_packets, bytes_on_the_way, drop_packets, needs_linux
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, needs_linux]
 
@@ -29,11 +30,14 @@ pytestmark = [pytest.mark.cluster, pytest.mark.nightly, needs_linux]
 class Route:
     """Forwards the clients' connections to the Redis port of one node."""
 
-    def __init__(self) -> None:
+    def __init__(self, http_port: int) -> None:
+        self.http_port = http_port
         self.target = free_port()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
         self._sockets = {self._listener}
+        #: The time of the last `INCR`. Unlike a health check, it shows that a client uses this route.
+        self.incremented_s = 0.0
 
     async def start(self) -> asyncio.Server:
         return await asyncio.start_server(self._forward, sock=self._listener)
@@ -47,6 +51,8 @@ class Route:
         async def copy(source, sink):
             with suppress(OSError):
                 while data := await source.read(1 << 16):
+                    if b"incr" in data:
+                        self.incremented_s = time.monotonic()
                     sink.write(data)
             sink.close()
 
@@ -80,7 +86,8 @@ def forwarding(routes):
 @pytest.fixture
 def routes(tmp_path):
     """The routes to three running nodes, which advertise them."""
-    routes, ports = {node: Route() for node in NODES}, dict(zip(NODES, count(free_node_port() - 1), strict=False))
+    ports = dict(zip(NODES, count(free_node_port() - 1), strict=False))
+    routes = {node: Route(port) for node, port in ports.items()}
     settings = {
         "cluster": ",".join(f"{node}=127.0.0.1:{port}" for node, port in ports.items()),
         "redis_site": ",".join(f"{node}=127.0.0.1:{each.port}" for node, each in routes.items()),
@@ -118,6 +125,27 @@ def test_library_continues_on_a_node_that_it_reaches(names, routes, tmp_path):
             route.apply(accept_packets)
 
         assert [each.audit()[0] for each in clients] == [0] * len(names)
+
+
+def test_ioredis_continues_through_haproxy_on_its_own_host(routes, tmp_path):
+    """The path of the client's connection fails, three times. The proxy must not deliver its last commands later."""
+    http, redis = [each.http_port for each in routes], [each.port for each in routes]
+    with (
+        proxy_of("HAProxy", http, redis, tmp_path / "proxy") as proxy,
+        clients_of([proxy.redis_port], tmp_path, ["ioredis-proxy"]) as clients,
+    ):
+        wait_for_answers(clients, BEGIN_SECONDS_MAX)
+
+        for _ in routes:
+            route = max(routes, key=lambda each: each.incremented_s)
+            route.apply(drop_packets)
+            since_s = time.monotonic()
+            wait_until(lambda since_s=since_s: fewest_answers(clients, since_s) >= 40, timeout_seconds=30)
+            assert route.incremented_s < max(each.incremented_s for each in routes)
+            wait_until(lambda route=route: not bytes_on_the_way(route.port), timeout_seconds=5)
+            route.apply(accept_packets)
+
+        assert (clients[0].audit()[0], clients[0].output.errors(0)) == (0, [])
 
 
 def fewest_answers(clients, since_s):

@@ -9,7 +9,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -60,17 +60,24 @@ class Proxy:
         return f"https://127.0.0.1:{self.port}"
 
 
-@contextmanager
-def running_proxy(name: str, cluster: Cluster, folder: Path) -> Iterator[Proxy]:
+def running_proxy(name: str, cluster: Cluster, folder: Path) -> AbstractContextManager[Proxy]:
     """Runs one of `PROXIES` in the new directory `folder`. Skips the test if the proxy is not installed."""
+    return proxy_of(name, cluster.ports(), redis_ports(cluster).values(), folder)
+
+
+@contextmanager
+def proxy_of(name: str, http: Iterable[int], redis: Iterable[int], folder: Path) -> Iterator[Proxy]:
+    """Works like `running_proxy`, for the nodes with these ports."""
     # Debian installs both in a folder that is only in the PATH of root.
     program = shutil.which(name.lower(), path=os.environ["PATH"] + os.pathsep + "/usr/sbin")
     if program is None:
         pytest.skip(f"{name} is not installed; on Debian: apt-get install {name.lower()}")
     folder.mkdir(parents=True)
     proxy = Proxy(free_port(), free_port(), _make_certificate(folder))
-    configure = _configure_nginx if name == "nginx" else _configure_haproxy
-    command = [program, *configure(proxy, cluster, folder)]
+    if name == "nginx":
+        command = [program, *_configure_nginx(proxy, http, folder)]
+    else:
+        command = [program, *_configure_haproxy(proxy, http, redis, folder)]
     log = folder / "proxy.log"
     with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output, process_group=0) as process:
         try:
@@ -81,20 +88,20 @@ def running_proxy(name: str, cluster: Cluster, folder: Path) -> Iterator[Proxy]:
             kill_with_children(process)
 
 
-def _configure_nginx(proxy: Proxy, cluster: Cluster, folder: Path) -> list[str]:
+def _configure_nginx(proxy: Proxy, http: Iterable[int], folder: Path) -> list[str]:
     """Writes the configuration, and returns the arguments of the command."""
     local = {"listen 443": f"listen 127.0.0.1:{proxy.port}", "/etc/ssl": str(folder)}
-    local |= _nodes_at(8000, cluster.ports())
+    local |= _nodes_at(8000, http)
     (folder / "mufakat.conf").write_text(_replaced(documented_file(NGINX_FILE), local))
     (folder / "nginx.conf").write_text(NGINX_MAIN)
     return ["-p", str(folder), "-c", "nginx.conf"]
 
 
-def _configure_haproxy(proxy: Proxy, cluster: Cluster, folder: Path) -> list[str]:
+def _configure_haproxy(proxy: Proxy, http: Iterable[int], redis: Iterable[int], folder: Path) -> list[str]:
     """Writes the configuration, and returns the arguments of the command."""
     local = {":443": f"127.0.0.1:{proxy.port}", ":6379": f"127.0.0.1:{proxy.redis_port}", "/etc/ssl": str(folder)}
     local |= {":7999": f":{free_port()}", "<CLIENT_TOKEN>": TOKEN}
-    local |= _nodes_at(8000, cluster.ports()) | _nodes_at(6380, redis_ports(cluster).values())
+    local |= _nodes_at(8000, http) | _nodes_at(6380, redis)
     (folder / "haproxy.cfg").write_text(_replaced(documented_file(HAPROXY_FILE), local))
     return ["-db", "-f", str(folder / "haproxy.cfg")]
 

@@ -23,12 +23,14 @@ LIBRARIES = {
     "Jedis": "java",
     "Redisson": "java",
     "redis-py": "python",
+    "ioredis-proxy": "node",
 }
-NAMES = tuple(LIBRARIES)
+#: The clients that use Sentinels. The other one takes the address of a proxy.
+NAMES = tuple(name for name in LIBRARIES if not name.endswith("-proxy"))
 #: The files that each program takes from the docs.
 DOCUMENTED = {
     "go": ["redis.go"],
-    "node": ["ioredis.js", "node-redis.js"],
+    "node": ["ioredis.js", "ioredis-proxy.js", "node-redis.js"],
     "java": [
         "MufakatJedis.java",
         "MufakatLettuce.java",

@@ -13,6 +13,7 @@ async function work(client, worker) {
   }
 }
 
-Promise.resolve(require(`./${name}.js`).connect(nodes, process.env.TOKEN)).then((client) =>
+const target = name.endsWith("-proxy") ? nodes[0] : nodes;
+Promise.resolve(require(`./${name}.js`).connect(target, process.env.TOKEN)).then((client) =>
   [0, 1, 2].forEach((worker) => work(client, worker)),
 );
