@@ -29,6 +29,10 @@ from .large_probes import LargeProbes
 BLOCKED_MS = 5_000
 #: A leader that has stepped down starts no election for this multiple of that time. It may have the longest log.
 CAMPAIGN_DELAY_FACTOR = 2
+#: A node without a leader forgets its findings after this multiple of that time. They could otherwise last for ever.
+FORGET_FACTOR = 2
+#: A wait for entries counts only if a message of the leader has arrived at least this long after its start.
+HEARD_AFTER_MS = 1_000
 #: The question of the beacon that a follower with a blocked link sends to its leader, and how long the beacon counts.
 COMPLAINT, COMPLAINT_MS = b"raft.blocked", 1_500
 
@@ -55,6 +59,12 @@ class _Starvation:
     @property
     def is_running(self) -> bool:
         return bool(self._indexes)
+
+    @property
+    def has_heard_leader(self) -> bool:
+        """False if the leader has sent nothing during the wait. It has then stopped leading, or removed this node."""
+        silent_ms = self._core.timeouts.awake_ms(self._core.election.leader_contact_ms, self._seen_ms)
+        return self.waited_ms >= silent_ms + HEARD_AFTER_MS
 
     def advance(self, leader: NodeId, now_ms: int) -> bool:
         """Returns True if this node lacks nothing, or has made progress since the last call."""
@@ -107,6 +117,8 @@ class BlockedLinks:
         self._probes = LargeProbes(transport, tasks, self._limit_ms)
         #: The last known leader. A blocked link also delays heartbeats, so the core often forgets its leader.
         self._leader = NO_NODE
+        #: The last pulse at which the core knew a leader.
+        self._led_ms = 0
         #: True from a lost connection to the leader until a large probe reaches that leader.
         self._has_lost_leader = False
         #: Why this node receives no entries, and why it cannot send; otherwise empty.
@@ -126,6 +138,10 @@ class BlockedLinks:
 
     def on_pulse(self) -> None:
         core, now_ms = self._core, self._clock_ms()
+        if core.state.leader != NO_NODE:
+            self._led_ms = now_ms
+        elif now_ms - self._led_ms >= FORGET_FACTOR * self._limit_ms:
+            self._leader, self._sending_problem = NO_NODE, ""
         if core.state.leader not in (NO_NODE, self._leader):
             self._leader, self._has_lost_leader, self._complaints_ms = core.state.leader, False, {}
             self._probes.reset()
@@ -157,7 +173,7 @@ class BlockedLinks:
     def _check_receiving(self, now_ms: int) -> None:
         if self._starvation.advance(self._leader, now_ms):
             self._receiving_problem = ""
-        elif self._starvation.waited_ms >= self._limit_ms:
+        elif self._starvation.waited_ms >= self._limit_ms and self._starvation.has_heard_leader:
             self._receiving_problem = self._problem(f"no entries have arrived from {self._leader}")
             self.blocked_streams[self._group] = self._leader, self._receiving_problem
             self._complain()

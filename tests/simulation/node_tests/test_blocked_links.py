@@ -68,6 +68,11 @@ def group_status(world, node, group):
     return json.loads(world.run(request(world, node, "/status"))[1])["groups"][group]
 
 
+def group_lag(world, node):
+    replica = world.nodes[node].context.nodes.get("queue")
+    return replica and replica.status().lag
+
+
 def is_ready(world, node):
     return all(replica.status().ready for replica in world.nodes[node].context.nodes.values())
 
@@ -239,6 +244,38 @@ def test_a_follower_whose_snapshot_does_not_arrive_says_why():
         world.sleep(40)
 
         assert world.actions == [("n2", RELEASES)]
+
+
+def remove_from_the_queue(world, node):
+    assert post(world, "n1", "/admin/members", remove={"id": node, "group": "queue"})["changed"]
+
+
+def test_a_follower_that_was_removed_from_its_blocked_group_serves_the_other_groups_again():
+    with cluster("lock", "queue") as world:
+        world.lose_large_packets("n1", "n2", both_ways=False)
+        post(world, "n1", "/queue/push", queue="q", payload=LARGE)
+        world.until(lambda: len(world.actions) == 2, WITHIN_S, "n2 finds its link blocked in each group")
+
+        remove_from_the_queue(world, "n2")
+        world.sleep(8)
+        world.mend()
+        world.until(lambda: world.actions[2:] == [("n2", RESUMES)] * 2, WITHIN_S, "n2 forgets the blocked link")
+
+        assert post(world, "n2", "/lock/acquire", key="a", owner="me")["ok"]
+
+
+@pytest.mark.parametrize("direction", [("n1", "n2"), ("n2", "n1")], ids=" to ".join)
+def test_a_node_without_a_leader_stops_blaming_its_link(direction):
+    with cluster("queue") as world:
+        world.lose_large_packets(*direction, both_ways=False)
+        keep_pushing(world, direction[0], LARGE)
+        world.until(lambda: world.actions, WITHIN_S, "n2 finds its link blocked")
+
+        for each in ("n1", "n3"):
+            world.nodes[each].kill()
+        world.until(lambda: ("n2", RESUMES) in world.actions, 20, "n2 forgets the blocked link")
+
+        assert "MTU" not in group_status(world, "n2", "queue")["not_ready_reason"]
 
 
 # A follower that cannot send
@@ -413,6 +450,21 @@ def test_a_slow_snapshot_transfer_is_no_blocked_link(cause, group):
         assert world.actions == []
 
 
+def test_the_removal_of_a_follower_that_is_behind_is_no_blocked_link():
+    with cluster("lock", "queue", **SNAPSHOTS, **NO_TRANSFERS) as world:
+        fall_behind_a_snapshot(world, "n2")
+        world.nodes["n2"].start()
+        limit_bandwidth(world, "n1", "n2", 40_000)
+        world.until(lambda: world.nodes["n2"].context and group_lag(world, "n2"), 10, "n2 knows that it is behind")
+        world.sleep(2)
+
+        remove_from_the_queue(world, "n2")
+        limit_bandwidth(world, "n1", "n2", 0)
+        world.sleep(30)
+
+        assert world.actions == []
+
+
 def test_a_partition_is_no_blocked_link():
     with cluster("queue") as world:
         for each in NODES:
@@ -431,7 +483,7 @@ def test_a_partition_of_a_follower_that_is_behind_is_no_blocked_link():
     with cluster("queue") as world:
         limit_bandwidth(world, "n1", "n2", 110_000)
         post(world, "n1", "/queue/push", queue="q", payload="v" * 900_000)
-        world.until(lambda: world.nodes["n2"].context.nodes["queue"].status().lag, 5, "n2 knows that it is behind")
+        world.until(lambda: group_lag(world, "n2"), 5, "n2 knows that it is behind")
 
         world.isolate("n2")
         world.sleep(15)
