@@ -74,7 +74,9 @@ class _Name:
     def addresses(self) -> list[str]:
         known = list(dict.fromkeys(filter(None, (self.reached, *self.found, *self.sources.values()))))
         first = self.failures % len(known) if known else 0
-        return known[first:] + known[:first]
+        turn = known[first:] + known[:first]
+        # The addresses race. A source may be a nearby proxy or gateway, which would always beat a distant node.
+        return turn[:1] + [each for each in turn[1:] if each == self.reached or each in self.found]
 
 
 class Lookups:

@@ -105,6 +105,16 @@ async def test_the_source_of_a_connection_counts_only_while_it_is_open(names, lo
         await lookups.kept("a")
 
 
+async def test_a_source_never_races_with_an_address_that_comes_before_it(names, lookups):
+    """aiohttp also tries the next address after 250 ms, and takes the first connection that opens."""
+    lookups.on_reached("a", A)
+    lookups.set_source("a", "node1", C)
+
+    assert await lookups.kept("a") == [A]
+    lookups.on_not_reached("a")
+    assert await lookups.kept("a") == [C, A]
+
+
 @pytest.mark.parametrize("seed", range(10))
 async def test_failures_reach_the_right_address_in_any_order_of_the_answers(names, lookups, seed):
     random = Random(seed)
