@@ -137,7 +137,7 @@ class Host(Generic[StateMachineT]):
         await self._listen(peers)
         if self._nodes:
             self._monitor = self._create_monitor(peers)
-        join_client = JoinClient(peers.identity, peers.lookups, peers.tls, peers.partition)
+        join_client = JoinClient(peers.identity, peers.lookups, peers.tls, peers.partition, peers.timeouts)
         self._connections.push_async_callback(join_client.close)
         peers.start()
         self._connections.push_async_callback(peers.close)

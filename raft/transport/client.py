@@ -431,9 +431,12 @@ class PeerLink:
             try:
                 url, options = f"{self._endpoint.url}/raft/stream", self._endpoint.options
                 headers = self._current_headers()
-                async with asyncio.timeout(self._timeouts.factor * POST_TIMEOUT_S):
+                timeout_s = self._timeouts.scaled_s(POST_TIMEOUT_S)
+                async with asyncio.timeout(timeout_s):
                     opened = await self._session.ws_connect(url, headers=headers, compress=0, **options)
-                    assert isinstance(opened, outgoing.OpenedWebSocket)
+                assert isinstance(opened, outgoing.OpenedWebSocket)
+                # This may open a second connection, which takes as many round trips as the first.
+                async with asyncio.timeout(timeout_s):
                     await confirm_recipient(self._session, self._endpoint, opened)
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError):

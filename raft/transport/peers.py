@@ -47,7 +47,7 @@ from .identity import CLUSTER_HEADER, INVITES_HEADER, RECIPIENT_HEADER, Identity
 from .partition import Partition
 from .recipient import PeerResponse
 from .stream import SILENCE_MS
-from .timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
+from .timeouts import PeerTimeouts
 
 #: Timeout of a join request. The leader may wait for a commit before it replies.
 ASK_TIMEOUT_S = 2.0
@@ -316,13 +316,18 @@ class JoinClient:
     """Sends join requests, also to nodes to which this node has no link. The caller must call `close`."""
 
     def __init__(
-        self, identity: Identity, lookups: Lookups, tls: PeerTls | None = None, partition: Partition | None = None
+        self,
+        identity: Identity,
+        lookups: Lookups,
+        tls: PeerTls | None = None,
+        partition: Partition | None = None,
+        timeouts: PeerTimeouts | None = None,
     ) -> None:
         self._identity = identity
         self._tls = tls
         self._session = aiohttp.ClientSession(
             headers=identity.request_headers(),
-            timeout=aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
+            timeout=(timeouts or PeerTimeouts()).for_request(ASK_TIMEOUT_S),
             connector=outgoing.connector(lookups.current),
             response_class=PeerResponse,
             middlewares=() if partition is None else (partition.filter_request,),

@@ -161,7 +161,7 @@ class PeerListener:
             self.refused += 1
             raise web.HTTPBadRequest(text=f"expected a {expected.__name__} with the sender's node id")
         self._check_sender(node, claims, message)
-        reply = await node.call(message, self._peers.timeouts.factor * REPLY_TIMEOUT_S)
+        reply = await node.call(message, self._peers.timeouts.scaled_s(REPLY_TIMEOUT_S))
         if reply is None:
             raise web.HTTPGatewayTimeout
         return self._answer(encode(reply))

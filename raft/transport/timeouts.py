@@ -32,8 +32,12 @@ class PeerTimeouts:
             with suppress(OSError, ValueError):
                 break_on_silence(connection, self.silence_ms)
 
+    def scaled_s(self, quiet_s: float) -> float:
+        """Returns the current value of a timeout. It is at least `silence_ms`, which is higher on a slow network."""
+        return max(self.factor * quiet_s, self.silence_ms / 1000)
+
     def for_request(self, quiet_s: float) -> aiohttp.ClientTimeout:
-        return aiohttp.ClientTimeout(total=self.factor * quiet_s, connect=self.factor * CONNECT_TIMEOUT_S)
+        return aiohttp.ClientTimeout(total=self.scaled_s(quiet_s), connect=self.scaled_s(CONNECT_TIMEOUT_S))
 
     def probe(self, connection: Any) -> None:
         """Turns on TCP keepalive, so that a pending request fails if the peer loses power."""

@@ -8,20 +8,31 @@ from statistics import median
 import aiohttp
 import pytest
 
+from mufakat_server.raft.transport import recipient
 from mufakat_server.services.simulation.world import World, mufakat_world
 
 pytestmark = pytest.mark.long
 
 #: One-way delay between two nodes.
 ONE_WAY_US = 25_000
+#: The settings that docs/operate/deployment.md gives for slow networks.
+SLOW_NETWORK = {
+    "MUFAKAT_HEARTBEAT_MS": "200",
+    "MUFAKAT_ELECTION_TIMEOUT_MIN_MS": "3000",
+    "MUFAKAT_ELECTION_TIMEOUT_MAX_MS": "6000",
+}
+
+
+def separate(world: World, one_way_us: int) -> None:
+    for one, other in permutations(world.hosts("nodes"), 2):
+        world.network.link(one, other).delay_us = (one_way_us, one_way_us)
 
 
 @pytest.fixture(scope="module")
 def world() -> Iterator[World]:
     """Three nodes with a one-way delay of 25 ms between them. The delay to the clients is small."""
     with mufakat_world(seed=1, groups=("lock",)) as world:
-        for one, other in permutations(world.hosts("nodes"), 2):
-            world.network.link(one, other).delay_us = (ONE_WAY_US, ONE_WAY_US)
+        separate(world, ONE_WAY_US)
         world.sleep(5)
         yield world
 
@@ -63,9 +74,44 @@ def test_nodes_become_ready_and_read_with_a_round_trip_of_300_ms() -> None:
     """A node repeats its request to the leader after 150 ms, and must still accept the reply to the first one."""
     settings = {"MUFAKAT_ELECTION_TIMEOUT_MIN_MS": "2000", "MUFAKAT_ELECTION_TIMEOUT_MAX_MS": "4000"}
     with mufakat_world(seed=1, groups=("lock",), settings=settings) as world:
-        for one, other in permutations(world.hosts("nodes"), 2):
-            world.network.link(one, other).delay_us = (150_000, 150_000)
+        separate(world, 150_000)
 
         world.until_all_serve(30)
 
         assert max(max(world.run(read_times(world.url(name), 1))) for name in world.nodes) < 0.4
+
+
+@pytest.mark.parametrize("round_trip_ms", [600, 1_200])
+def test_nodes_with_the_settings_for_slow_networks_connect_and_elect(round_trip_ms: int) -> None:
+    """A request on a new connection needs two round trips, which is more than the default timeouts allow."""
+    with mufakat_world(seed=1, groups=("lock",), settings=SLOW_NETWORK) as world:
+        separate(world, round_trip_ms * 500)
+        world.until_all_serve(90)
+        first = world.leader("lock")
+        assert first is not None
+
+        first.kill()
+        world.until(lambda: world.leader("lock") not in (None, first), 30, "another node leads")
+        first.start()
+        world.until_all_serve(30)
+
+        assert world.failures == []
+
+
+def test_streams_to_an_earlier_release_open_with_a_round_trip_of_300_ms(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its handshake does not name the node, so the caller asks for the name on a second connection."""
+    monkeypatch.setattr(recipient, "NODE_HEADER", "X-Never-Sent")
+    never_longer = {"MUFAKAT_ELECTION_TIMEOUT_LIMIT_MS": "800"}
+    with mufakat_world(seed=1, groups=("lock",), settings=never_longer, by_name=True) as world:
+        world.until_all_serve()
+        separate(world, 150_000)
+        follower = next(each for each in world.nodes.values() if each is not world.leader("lock"))
+
+        follower.kill()
+        follower.start()
+        world.until(lambda: follower.context is not None and bool(follower.context.nodes), 5, "the node runs")
+        assert follower.context is not None
+        peers, others = follower.context.nodes["lock"].peers, world.nodes.keys() - {follower.name}
+        world.until(lambda: all(map(peers.is_connected, others)), 2, "its first attempts open the streams")
+
+        assert world.failures == []
