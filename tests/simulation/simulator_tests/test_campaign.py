@@ -21,6 +21,7 @@ from tests.simulation.planted import CORE, load_bugs, planted
 
 long, nightly = pytest.mark.long, pytest.mark.nightly
 
+AS_USUAL = ("-m", "tests.simulation")
 #: Runs the simulator with real clocks that run 300 times as fast, as if the host were very slow.
 ON_A_SLOW_HOST = """
 import runpy, time
@@ -30,7 +31,7 @@ runpy.run_module("tests.simulation", run_name="__main__")
 """
 
 
-def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("-m", "tests.simulation")) -> str:
+def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = AS_USUAL) -> str:
     ended = subprocess.run(
         [sys.executable, *program, *arguments.split()],
         cwd=Path(__file__).parents[3],
@@ -94,6 +95,18 @@ def test_whole_node_seed_is_deterministic():
 
     first, other, again = (re.findall(r"digest \w+", each) for each in runs)
     assert first == again != other
+
+
+@nightly
+def test_seed_with_the_library_is_deterministic():
+    """The library has clocks and random ids of its own."""
+    plans = map(Plan, range(1, 100))
+    seed = next(plan.seed for plan in plans if plan.has_real_network and len(plan.groups) == 3)
+
+    runs = [simulate(f"--seeds 1 --seed {seed}", program=each) for each in (AS_USUAL, ("-c", ON_A_SLOW_HOST))]
+
+    first, again = (re.search(r"digest \w+", each)[0] for each in runs)
+    assert first == again
 
 
 @long
