@@ -178,6 +178,82 @@ def test_wrong_order_of_decorators_is_explained(caplog):
     assert "put `cached` below it" in caplog.text
 
 
+def wrapped(function):
+    return wraps(function)(lambda *args, **options: function(*args, **options))
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        wrapped(lambda db, customer, year=2026: None),
+        wrapped(lambda db, *customers: None),
+        wrapped(lambda customer, db=None: None),
+        wraps(lambda db, customer: None)(lambda customer, year: None),
+    ],
+)
+def test_ignored_position_that_another_decorator_may_shift_is_refused(function):
+    with pytest.raises(ValueError, match=r"Put `cached` below that decorator, or make `db` keyword-only"):
+        keys_of(function, ignore=["db"])
+
+
+def test_ignored_parameter_that_cannot_shift_is_accepted():
+    class Shop:
+        @wrapped
+        def load(self, customer, year=2026): ...
+
+    for keys, call in (
+        (keys_of(wrapped(lambda db, a, *, year=2026: None), ignore=["db"]), lambda db, a: ((db, a), {})),
+        (keys_of(wrapped(lambda a, year=2026, *, db: None), ignore=["db"]), lambda db, a: ((a,), {"db": db})),
+        (keys_of(cache(lambda db, a, year=2026: None), ignore=["db"]), lambda db, a: ((db, a), {})),
+        (keys_of(Shop.load, ignore=["self"]), lambda db, a: ((db, a), {})),
+    ):
+        first, same, second = (keys.key_of(*call(object(), a)).name for a in (1, 1, 2))
+        assert first == same != second
+
+
+@pytest.mark.parametrize("template", [None, "price:{item}:{currency}"])
+def test_default_that_another_decorator_replaces_is_not_assumed(threads, key, template):
+    runs = []
+
+    def in_euros(function):
+        return wraps(function)(lambda item, currency="EUR": function(item, currency))
+
+    @threads.cache(prefix=key).cached(key=template, ignore=["runs"], required=True)
+    @in_euros
+    def cost(item: int, currency: str = "USD"):
+        runs.append(currency)
+        return currency
+
+    assert ["EUR", "USD"] * 2 == [cost(1), cost(1, "USD"), cost(1), cost(1, "USD")]
+    assert cost.invalidate(item=1)
+    assert ["EUR", ["EUR", "USD", "EUR"]] == [cost(1), runs]
+
+
+def test_what_a_wrapper_hides_counts_as_an_argument():
+    def scaled(factor):
+        return wraps(price)(lambda *args, by=factor: by * price(*args))
+
+    def method(number):
+        return cache(Secret(number).__eq__)
+
+    for make in (scaled, method):
+        first, same, second = (name_of(keys_of(make(each)), 1) for each in (1, 1, 2))
+        assert first == same != second
+
+
+async def test_cached_needs_no_parentheses(other, threads, key):
+    @other.cache(prefix=key).cached
+    async def awaited(a):
+        return os.urandom(8).hex()
+
+    blocking = threads.cache(prefix=key).cached(lambda a: os.urandom(8).hex())
+
+    assert await awaited(1) == await awaited(1) != await awaited(2)
+    assert await asyncio.to_thread(lambda: blocking(1) == blocking(1) != blocking(2))
+    with pytest.raises(TypeError, match=r"Write key='user:\{id\}'"):
+        other.cache().cached("user:{id}")
+
+
 async def test_result_is_not_stored_if_the_function_changes_its_argument(other, threads, key, caplog):
     @other.cache(prefix=key).cached(required=True)
     async def awaited(jobs):

@@ -296,8 +296,18 @@ class Cache:
 
         return call_of
 
+    @overload
+    def cached(self, function: Method, /) -> Method: ...
+
+    @overload
+    def cached(
+        self, function: Callable[Arguments, Value], /
+    ) -> CachedFunction[Arguments, Value, Awaitable[bool]]: ...
+
+    @overload
     def cached(
         self,
+        /,
         *,
         key: str | None = None,
         ignore: Sequence[str] = (),
@@ -306,7 +316,21 @@ class Cache:
         type: Any = Any,
         lease: float | None = None,
         required: bool = False,
-    ) -> Caching[Awaitable[bool]]:
+    ) -> Caching[Awaitable[bool]]: ...
+
+    def cached(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        key: str | None = None,
+        ignore: Sequence[str] = (),
+        ttl: float | None = None,
+        tags: Sequence[str] = (),
+        type: Any = Any,
+        lease: float | None = None,
+        required: bool = False,
+    ) -> Any:
         """Returns a decorator that caches the results of an async function::
 
             @cache.cached(ttl=60)
@@ -327,7 +351,8 @@ class Cache:
             required: raise an error if the cache is unavailable, instead of calling the function uncached.
 
         Raises:
-            ValueError: `key` and `ignore` do not match the parameters, or another function has the same `key`.
+            ValueError: `key` and `ignore` do not match the parameters, or another function has the same `key`. Or
+                a decorator below may move another argument to the position of an ignored one.
         """
         keys_of = self._keys_maker(key, ignore, tags)
         call_of = self._call_maker(ttl, lease, required)
@@ -355,7 +380,7 @@ class Cache:
             cast(Any, cached_function).invalidate = invalidate
             return cached_function
 
-        return decorate
+        return decorate if function is None else decorate(function)
 
     def _keys_maker(
         self, key: str | None, ignore: Sequence[str], tags: Sequence[str]

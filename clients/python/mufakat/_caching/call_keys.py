@@ -10,6 +10,9 @@ A generated key is `name:arguments:version`. The last two are digests. The *vers
 because two functions can have one name. No tag contains it, so an invalidation also reaches the values of a process
 that runs other code.
 
+Another decorator may change the arguments or the defaults that the signature shows. The version of a decorated
+function therefore also says which arguments the call has passed, and how.
+
 A template without any text or prefix, such as "{id}", is never used as written.
 """
 
@@ -32,8 +35,11 @@ from .functions import (
     Captured,
     attributes_of_wrappers,
     captured_by,
+    hidden_by_wrappers,
+    is_decorated,
     layers_of,
     name_of,
+    positional_names_of,
     resolved,
     signature_of,
     unbound,
@@ -84,6 +90,8 @@ class CallKeys:
     def __init__(
         self, given: Callable[..., Any], key: str | None, ignore: Sequence[str], tags: Sequence[str], *, prefix: str
     ) -> None:
+        if isinstance(given, str):
+            raise TypeError(f"`cached` takes its template by name. Write key={given!r}.")
         if not callable(given):
             raise TypeError(f"`cached` needs a function, not a {type(given).__name__}. Put it below that decorator.")
         function, self._bound_args, self._bound_options = unbound(given)
@@ -114,11 +122,18 @@ class CallKeys:
         self._template = None if key is None else KeyTemplate(key, annotation_of)
         fields = [] if self._template is None else self._template.fields
         named = {each.variable for each in fields}
-        captured = captured_by(self._layers) + attributes_of_wrappers(function)
+        captured = captured_by(self._layers) + attributes_of_wrappers(function) + hidden_by_wrappers(function)
         self._check_names(key, named, ignore, captured)
+        self._is_decorated = is_decorated(function)
+        if self._is_decorated:
+            self._check_positions(ignore)
         #: The parameters, or parts of them, that identify a call.
         self._paths = [each for each in parameters if each not in ignore] if key is None else [f.path for f in fields]
         self._needed = [each for each in parameters if each in (self._paths if key is None else named)]
+        optional = {name for name, each in parameters.items() if each.default is not each.empty}
+        #: The needed parameters whose default another decorator may replace.
+        self._uncertain = optional.intersection(self._needed) if self._is_decorated else set()
+        self._ignored = frozenset(ignore)
         covered = named.difference(parameters)
         self._named_captured = [each for each in captured if each.name in covered]
         #: The further variables that identify a call.
@@ -155,6 +170,25 @@ class CallKeys:
                 f"The key {key!r} of {self._name} omits {', '.join(f'`{each}`' for each in omitted)}, so different "
                 f"calls would share a result. Write key={complete!r}, or ignore={[*ignore, *omitted]!r} if the "
                 "result does not depend on that."
+            )
+
+    def _check_positions(self, ignore: Sequence[str]) -> None:
+        """Refuses to ignore a position at which the caller of a decorated function may pass another argument."""
+        positional = [each for each in self._signature.parameters.values() if each.kind <= each.VAR_POSITIONAL]
+        names = tuple(each.name for each in positional)
+        # No decorator moves the `self` of a method.
+        first = 1 if self._class_name else 0
+        ignored = [each for each in names[first:] if each in ignore]
+        # If all positions are required, a call with added or removed arguments does not fit, and runs uncached.
+        may_shift = any(each.default is not each.empty or each.kind is each.VAR_POSITIONAL for each in positional)
+        is_renamed = any(
+            own[first:] != names[first : len(own)] for own in map(positional_names_of, self._layers[:-1])
+        )
+        if ignored and (may_shift or is_renamed):
+            raise ValueError(
+                f"`ignore` lists `{ignored[0]}`, but another decorator of {self._name} may add or remove arguments. "
+                "Another argument would then be ignored, and different calls would share a result. Put `cached` "
+                f"below that decorator, or make `{ignored[0]}` keyword-only with `*`."
             )
 
     def _claim_template(self, template: KeyTemplate, key: str, version: str) -> None:
@@ -200,11 +234,11 @@ class CallKeys:
             tags = self._filled_tags(variables) if self._tag_templates else self._tags
             if self._template is None:
                 call = self._call_name(variables)
-                return CallKey(f"{call}:{self._version}", _with_tag(tags, self._prefix + call))
+                return CallKey(f"{call}:{self._version_of(args, options)}", _with_tag(tags, self._prefix + call))
             text = self._filled(self._template, variables)
-            if self._is_written(self._template, variables, text):
+            if self._is_written(self._template, variables, text) and not self._omits_uncertain(args, options):
                 return CallKey(text, tags)
-            name = f"{self._call_name(variables)}:{self._version}"
+            name = f"{self._call_name(variables)}:{self._version_of(args, options)}"
             source = self._sources.get(name) or self._sources.setdefault(name, SourceKey(self._prefix + text))
             return CallKey(name, _with_tag(tags, source.tag), source)
         except Exception as error:
@@ -235,7 +269,8 @@ class CallKeys:
         variables = self._bind(self._signature.bind_partial, args, options)
         self._check_invalidated((*self._bound_args, *args), variables)
         text = "" if self._template is None else self._filled(self._template, variables)
-        if self._template is not None and self._is_written(self._template, variables, text):
+        is_written = self._template is not None and self._is_written(self._template, variables, text)
+        if is_written and not self._omits_uncertain(args, options):
             return Invalidation([text])
         try:
             calls = [self._call_name(variables)]
@@ -245,7 +280,7 @@ class CallKeys:
             return Invalidation(tag=self._prefix + calls[0] if calls else None)
         # The key tag is not enough, because equal objects can have different texts. And another process may use the
         # key as written.
-        keys = [f"{each}:{self._version}" for each in calls]
+        keys = [f"{each}:{self._version_of(args, options)}" for each in calls]
         if not self._is_bare and _is_name(self._prefix + text):
             keys.append(text)
         return Invalidation(keys, SourceKey(self._prefix + text).tag)
@@ -287,6 +322,18 @@ class CallKeys:
             and template.is_ordinary(variables, text)
             and not (self._claim.rivals and self._claim.is_contested(self._prefix + text))
         )
+
+    def _omits_uncertain(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> bool:
+        if not self._uncertain:
+            return False
+        bound = self._signature.bind_partial(*self._bound_args, *args, **{**self._bound_options, **options})
+        return not self._uncertain.issubset(bound.arguments)
+
+    def _version_of(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> str:
+        if not self._is_decorated:
+            return self._version
+        keywords = sorted({*self._bound_options, *options} - self._ignored)
+        return digest(ascii((self._version, len(self._bound_args) + len(args), keywords)))[:VERSION_DIGITS]
 
     def _call_name(self, variables: Mapping[str, Any]) -> str:
         """Returns the generated key without its version."""

@@ -8,12 +8,15 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
+from itertools import pairwise
 from pathlib import Path
 from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple, get_type_hints
 
 #: Maximum number of decorators that are followed. An object may have every attribute, including `__wrapped__`.
 WRAPPERS_MAX = 100
+
+_LruCache = type(lru_cache(print))
 
 
 class Unbound(NamedTuple):
@@ -71,8 +74,42 @@ def _wrappers_of(function: Any) -> Iterator[Any]:
 def layers_of(function: Any) -> list[FunctionType]:
     """Returns the wrappers that decorators have added, and then the decorated function."""
     functions = [each for each in _wrappers_of(function) if isinstance(each, FunctionType)]
-    # The wrapper of `cached` has no effect on the result.
-    return [each for each in functions if not each.__globals__.get("__name__", "").startswith("mufakat.")]
+    return [each for each in functions if not _is_transparent(each)]
+
+
+def _is_transparent(wrapper: Any) -> bool:
+    """Returns True for a wrapper of `cached` or of `lru_cache`, which passes its arguments on unchanged."""
+    if isinstance(wrapper, FunctionType):
+        return bool(wrapper.__globals__.get("__name__", "").startswith("mufakat."))
+    return isinstance(wrapper, _LruCache)
+
+
+def is_decorated(function: Any) -> bool:
+    """Returns True if a wrapper shows the signature of another function, to which it may pass other arguments."""
+    return not all(map(_is_transparent, [*_wrappers_of(function)][:-1]))
+
+
+def positional_names_of(layer: FunctionType) -> tuple[str, ...]:
+    """Returns the function's own positional parameters, which `functools.wraps` hides."""
+    return layer.__code__.co_varnames[: layer.__code__.co_argcount]
+
+
+def hidden_by_wrappers(function: Any) -> list[Captured]:
+    """Returns the defaults of the wrappers' own parameters, and a wrapped method, which has its own `self`."""
+    wrappers = [*_wrappers_of(function)]
+    found = []
+    for wrapper, wrapped in pairwise(wrappers):
+        if _is_transparent(wrapper):
+            if isinstance(wrapped, MethodType | partial):
+                found.append(Captured("__wrapped__", CellType(wrapped), wrapper))
+        elif isinstance(wrapper, FunctionType):
+            defaults = zip(positional_names_of(wrapper)[::-1], (wrapper.__defaults__ or ())[::-1], strict=False)
+            found += [
+                Captured(name, CellType(value), wrapper)
+                for name, value in (*defaults, *(wrapper.__kwdefaults__ or {}).items())
+                if type(value) is not object and not any(value is each for each in layers_of(function))
+            ]
+    return found
 
 
 def attributes_of_wrappers(function: Any) -> list[Captured]:

@@ -19,7 +19,7 @@ from .._caching.unused_leases import UnusedLeases
 from .._connection.blocking_pool import FirstAttempt
 from .._threads import Portal
 from .._values import batches, from_stored
-from ..caches import Caching, Change, Versioned
+from ..caches import Arguments, CachedFunction, Caching, Change, Method, Versioned
 from ..errors import Unavailable
 from .calls import BlockingCalls, finished
 
@@ -194,8 +194,16 @@ class Cache:
         with suppress(Unavailable):
             self._portal.begin(undo())
 
+    @overload
+    def cached(self, function: Method, /) -> Method: ...
+
+    @overload
+    def cached(self, function: Callable[Arguments, Value], /) -> CachedFunction[Arguments, Value, bool]: ...
+
+    @overload
     def cached(
         self,
+        /,
         *,
         key: str | None = None,
         ignore: Sequence[str] = (),
@@ -204,7 +212,21 @@ class Cache:
         type: Any = Any,
         lease: float | None = None,
         required: bool = False,
-    ) -> Caching[bool]:
+    ) -> Caching[bool]: ...
+
+    def cached(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        key: str | None = None,
+        ignore: Sequence[str] = (),
+        ttl: float | None = None,
+        tags: Sequence[str] = (),
+        type: Any = Any,
+        lease: float | None = None,
+        required: bool = False,
+    ) -> Any:
         """Returns a decorator that caches the results of a function."""
         keys_of = self._cache._keys_maker(key, ignore, tags)
         call_of = self._cache._call_maker(ttl, lease, required)
@@ -231,7 +253,7 @@ class Cache:
             cast(Any, cached_function).invalidate = invalidate
             return cached_function
 
-        return decorate
+        return decorate if function is None else decorate(function)
 
     def watch(self, key: str | None = None, *, since: str | None = None) -> Iterator[Change]:
         """Yields future changes of one key, or of all keys under the prefix."""
