@@ -7,7 +7,7 @@ from base64 import b64encode
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, make_dataclass
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from math import inf, nan
@@ -85,6 +85,22 @@ class Mail(pydantic.BaseModel):
     price: Decimal
 
 
+@attrs.define
+class Private:
+    _tries: int = 0
+
+
+@dataclass
+class Untyped:
+    item: Any
+
+
+def _reordered() -> OrderedDict[str, int]:
+    value = OrderedDict(a=1, b=2)
+    value.move_to_end("a")
+    return value
+
+
 def _text(random: Random) -> str:
     return "".join(random.choices(PIECES, k=random.randrange(4)))
 
@@ -110,7 +126,11 @@ def _scalar(random: Random) -> Case:
 
 
 def _invalid(random: Random) -> Case:
-    value = random.choice((nan, -inf, Measured(inf), "\ud83d", Path("a"), 1j, {None: 1}))
+    zone = timezone(timedelta(minutes=19, seconds=32))
+    value = random.choice((
+        nan, -inf, Measured(inf), "\ud83d", Path("a"), 1j, {None: 1}, {1: "a", "1": "b"}, Private(1),
+        datetime(1930, 1, 2, tzinfo=zone), time(8, tzinfo=zone), [_reordered()], Untyped(b"a"), Untyped({"a": b"a"}),
+    ))  # fmt: skip
     return Case(value, Any, None, is_invalid=True)
 
 
@@ -146,11 +166,12 @@ def _record(random: Random, part: Case) -> Case:
 def _case(random: Random, depth: int) -> Case:
     if depth:
         return random.choice((_collection, _record))(random, _case(random, depth - 1))
-    return random.choices((_scalar, _bytes, _invalid), (14, 4, 2))[0](random)
+    return random.choices((_scalar, _bytes, _invalid), (14, 4, 5))[0](random)
 
 
 def cases_of(seed: int, count: int) -> list[Case]:
     random = Random(seed)
     # Only a whole string is printed as text, and few generated values are one.
     text = "".join(random.sample(PIECES, len(PIECES)))
-    return [Case(text, str, text), *(_case(random, random.randint(0, DEPTH_MAX)) for _ in range(count - 1))]
+    fixed = [Case(text, str, text), Case(_reordered(), dict[str, int], {"b": 2, "a": 1})]
+    return fixed + [_case(random, random.randint(0, DEPTH_MAX)) for _ in range(count - len(fixed))]

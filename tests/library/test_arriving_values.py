@@ -145,9 +145,7 @@ def test_celery(cases, key, node):
             message = queue.get(accept={"application/json"})
             message.ack()
             check_same([expected], message.payload[0])
-            # A header has either kombu's form or the library's.
-            assert repr(message.headers["extra"]) in (repr(expected), repr(case.form))
-            assert not case.is_bytes or case.value == message.headers["extra"]
+            check_same(expected, message.headers["extra"])
 
 
 async def test_taskiq_arguments(cases, key, node):
@@ -187,6 +185,16 @@ async def test_taskiq_results(cases, key, node):
                 check_same(
                     json.loads(json.dumps(to_jsonable_python(case.value), allow_nan=False)), result.return_value
                 )
+    finally:
+        await backend.shutdown()
+
+
+async def test_taskiq_error_with_a_file_name_that_is_not_utf8_is_stored(key, node):
+    backend, error = MufakatResultBackend(node), OSError("cannot read a\udcff")
+    try:
+        await backend.set_result(key, TaskiqResult(is_err=True, return_value=None, error=error, execution_time=1))
+
+        assert "OSError: cannot read a\\udcff" == str((await backend.get_result(key)).error)
     finally:
         await backend.shutdown()
 

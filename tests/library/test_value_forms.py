@@ -2,12 +2,14 @@
 
 import json
 import sys
-from dataclasses import dataclass
-from datetime import date
+from collections import OrderedDict
+from dataclasses import dataclass, make_dataclass
+from datetime import date, datetime, timedelta, timezone
 from math import nan
 from pathlib import Path
-from typing import Annotated, Generic, NamedTuple, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, NamedTuple, TypedDict, TypeVar
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -57,22 +59,88 @@ def test_dict_that_only_resembles_bytes_stays_a_dict(value):
     assert value == from_stored(json.loads(encode(as_stored(value))))
 
 
-def test_private_attrs_field_is_omitted_and_untyped_bytes_stay_text():
-    attrs = pytest.importorskip("attrs")
+@dataclass
+class Box(Generic[Item]):
+    item: Item
 
+
+@attrs.define
+class Private:
+    _tries: int = 0
+
+
+def reordered() -> OrderedDict[str, int]:
+    value = OrderedDict(a=1, b=2)
+    value.move_to_end("a")
+    return value
+
+
+def record_of(annotation, value):
+    return make_dataclass("Record", [("item", annotation)])(value)
+
+
+EARLY = datetime(1900, 1, 2, tzinfo=timezone(timedelta(hours=7, minutes=7, seconds=12)))
+
+
+@pytest.mark.parametrize(
+    "around", [lambda each: [1, each], lambda each: {"a": [Box(each)]}, lambda each: Point(1, each)]
+)
+@pytest.mark.parametrize(
+    ("part", "error"),
+    [
+        (Private(1), r"Private\._tries would not be sent"),
+        ({1: "a", "1": "b"}, "same JSON form"),
+        (reordered(), "order of its keys"),
+        (EARLY, "offset with seconds"),
+        ({EARLY.timetz(): 1}, "offset with seconds"),
+        *(
+            (record_of(each, {"a": b"a"}), r"Bytes in Record\.item")
+            for each in (Any, dict, dict[str, str], dict[str, str | bytes], dict[bytes, Any])
+        ),
+    ],
+)
+def test_part_that_would_change_is_refused_at_any_depth(part, error, around):
+    with pytest.raises((TypeError, ValueError), match=error):
+        as_stored(around(part))
+
+
+class Anything(pydantic.BaseModel):
+    item: Any
+
+
+@pytest.mark.parametrize("item", [b"a", [{"a": (b"a",)}], {b"a": 1}, {1: "a", "1": "b"}, EARLY])
+def test_model_that_would_lose_a_part_is_refused(item):
+    with pytest.raises(ValueError, match="cannot be restored"):
+        encode(Anything(item=item))
+
+
+def test_untyped_field_of_a_model_has_its_json_form():
+    assert b'{"item":{"1":["2026-01-02"]}}' == encode(Anything(item={1: (date(2026, 1, 2),)}))
+
+
+def test_similar_values_arrive_unchanged():
     @attrs.define
     class Upload:
-        files: dict
-        _tries: int = 0
+        files: dict[str, list[bytes | None]]
+        box: Box[bytes]
+        _tries: int = attrs.field(default=0, eq=False)
 
-    assert Upload({"a": "YQ=="}) == from_stored(json.loads(encode(as_stored(Upload({"a": b"a"}, 5)))), Upload)
+    sent = Upload({"a": [b"a", None]}, Box(b"b"), 5)
+
+    assert sent == from_stored(json.loads(encode(as_stored(sent))), Upload)
+    assert b'{"b":2,"a":1}' == encode(as_stored(reordered()))
+    assert b'[{"a":1,"b":2}]' == encode(as_stored([OrderedDict(a=1, b=2)]))
 
 
 def test_bytes_that_were_stored_as_base64_text_can_still_be_read():
     assert b"abc" == from_stored("YWJj", bytes)
 
 
-@pytest.mark.parametrize("item", [1.5, {"a": 1, "b": None}, date(2026, 1, 2), Mail(to="a")], ids=type)
+@pytest.mark.parametrize(
+    "item",
+    [1.5, {"a": 1, "b": None}, date(2026, 1, 2), Mail(to="a"), Box(datetime(2026, 1, 2)), Point(1, 2)],
+    ids=type,
+)
 def test_search_for_bytes_makes_no_call_per_item_of_a_table(item):
     def calls_for(count: int) -> int:
         value, events = {"rows": [item] * count}, []
@@ -89,7 +157,7 @@ def test_search_for_bytes_makes_no_call_per_item_of_a_table(item):
 
 def test_value_that_contains_itself_is_refused():
     value = {}
-    value |= {"a": value, "b": [value]}
+    value |= {"a": value, "b": [value], "c": value}
 
     with pytest.raises(RecursionError):
         as_stored(value)

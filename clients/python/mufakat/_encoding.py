@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime, time, timedelta
 from functools import lru_cache, partial
 from math import isfinite
 from operator import methodcaller
@@ -59,18 +60,38 @@ def _fields_of(model: Any, exclude_unset: bool) -> Any:
     if _has_iterator(kind):
         raise ValueError(f"{kind.__name__} has an `Iterable` field, which encoding would use up. Use a list.")
     # In JSON mode, pydantic would replace NaN with null.
-    check_finite(model.model_dump(round_trip=True))
+    check_finite(sent := model.model_dump(round_trip=True))
     dump = methodcaller("model_dump", mode="json", round_trip=True)
     for by_alias in (True, False):
         fields = model.model_dump(mode="json", round_trip=True, by_alias=by_alias, exclude_unset=exclude_unset)
         with suppress(ValueError):
             restored = kind.model_validate_json(data := _as_json(fields))
-            if dump(restored) == dump(model) and (_MASK not in data or restored.model_dump() == model.model_dump()):
+            is_masked = _MASK in data and restored.model_dump() != model.model_dump()
+            is_same = not is_masked and dump(restored) == dump(model)
+            if is_same and not _has_lost(sent, restored.model_dump(round_trip=True)):
                 return fields
     raise ValueError(
-        f"{kind.__name__} cannot be restored from its own JSON, for example because of an alias or a secret. Pass "
-        "a dict instead."
+        f"{kind.__name__} cannot be restored from its own JSON, for example because of an alias, a secret, bytes "
+        "under `Any`, or keys with the same text. Annotate the exact types, or pass a dict instead."
     )
+
+
+def _has_lost(sent: Any, restored: Any) -> bool:
+    """Returns True if bytes have become text, keys have merged, or a UTC offset has lost its seconds."""
+    if sent == restored:
+        return False
+    if isinstance(sent, dict) and isinstance(restored, dict):
+        return len(sent) != len(restored) or _has_lost([*sent.items()], [*restored.items()])
+    if isinstance(sent, list | tuple | set | frozenset) and isinstance(restored, list | tuple | set | frozenset):
+        return any(map(_has_lost, sent, restored))
+    if isinstance(sent, datetime | time):
+        return has_seconds(sent.utcoffset())
+    return isinstance(sent, bytes | bytearray)
+
+
+def has_seconds(offset: timedelta | None) -> bool:
+    """Returns True for a UTC offset that the JSON form would round to minutes."""
+    return offset is not None and bool(offset % timedelta(minutes=1))
 
 
 @lru_cache(1_000)

@@ -31,7 +31,7 @@ def has_pydantic_dataclass(root: types.Type) -> bool:
             if isinstance(node, types.DataclassType) and is_pydantic_dataclass(_class_of(node)):
                 return True
             seen.add(id(node))
-            pending += _parts_of(node)
+            pending += parts_of(node)
     return False
 
 
@@ -40,7 +40,7 @@ def _class_of(node: types.DataclassType) -> Any:
     return getattr(node.cls, "__origin__", node.cls)
 
 
-def _parts_of(node: types.Type) -> Iterator[types.Type]:
+def parts_of(node: types.Type) -> Iterator[types.Type]:
     yield from (getattr(node, name) for name in ("type", "item_type", "value_type") if hasattr(node, name))
     yield from getattr(node, "types", ())
     yield from getattr(node, "item_types", ())
@@ -51,7 +51,7 @@ def with_instances(value: Any, node: types.Type, convert: Convert) -> Any:
     """Returns a copy of the value in which these dataclasses are validated instances. Leaves other mismatches."""
     if isinstance(node, types.UnionType | types.Metadata):
         # msgspec allows only unions in which at most one member fits the form of a value.
-        for member in _parts_of(node):
+        for member in parts_of(node):
             value = with_instances(value, member, convert)
         return value
     if isinstance(node, types.DataclassType) and is_pydantic_dataclass(kind := _class_of(node)):
@@ -73,7 +73,7 @@ def _types_by_place(value: Any, node: types.Type) -> dict[Any, types.Type]:
         if isinstance(node, types.CollectionType):
             return dict.fromkeys(range(len(value)), node.item_type)
         if is_array and (not has_tag or value[:1] == [tag]):
-            return dict(zip(range(has_tag, len(value)), _parts_of(node), strict=False))
+            return dict(zip(range(has_tag, len(value)), parts_of(node), strict=False))
     elif isinstance(value, dict):
         if isinstance(node, types.DictType):
             return dict.fromkeys(value, node.value_type)

@@ -2,25 +2,28 @@
 
 A whole value of bytes is stored as `{"$bytes": "<base64>"}`, which Redis clients also read and write. Bytes in a
 field of a class are base64 text, which the field's type restores. Nothing would restore bytes in a plain list or
-dict, so they are refused.
+dict, or in a field of another type, so they are refused.
 """
 
 from __future__ import annotations
 
 import asyncio
-from _thread import RLock
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Iterator
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from datetime import datetime, time, timedelta
 from functools import lru_cache, partial
-from itertools import chain
+from itertools import chain, compress, repeat
+from operator import is_
 from types import NoneType
 from typing import Any
 
 import msgspec
 import msgspec.inspect
 
-from ._encoding import encode, is_model
+from ._encoding import encode, has_seconds, is_model
+from ._fields import analysis_lock, fields_of
 from ._pydantic_dataclasses import has_pydantic_dataclass, instance_of, is_pydantic_dataclass, with_instances
 
 #: Maximum number of values and of bytes in one request.
@@ -31,8 +34,11 @@ _BYTES_KEY = "$bytes"
 _BINARY = (bytes, bytearray, memoryview)
 _SCALARS = frozenset({NoneType, bool, int, float, str})
 _are_scalars = _SCALARS.issuperset
-_are_dicts = frozenset({dict}).issuperset
 _are_strings = frozenset({str}).issuperset
+_BYTES_IN_COLLECTION = (
+    "Bytes in a list, a dict or a header would arrive as text. Pass them as the whole value or as a field of a "
+    "dataclass, or convert them with `base64`."
+)
 
 
 def as_stored(value: Any) -> Any:
@@ -47,6 +53,8 @@ def as_stored(value: Any) -> Any:
         return {_BYTES_KEY: b64encode(bytes(value)).decode()}
     if isinstance(value, dict) and _BYTES_KEY in value and _bytes_in(value) is not value:
         raise TypeError('A dict with only the key "$bytes" would arrive as bytes. Pass the bytes themselves.')
+    if isinstance(value, OrderedDict):
+        value = dict(value)
     check_parts(value)
     return value
 
@@ -67,57 +75,73 @@ def _bytes_in(value: dict[Any, Any]) -> Any:
 
 
 def check_parts(value: Any) -> None:
-    """Searches plain collections for parts that JSON would change silently. It skips the fields of classes.
+    """Searches a value for parts that JSON would change silently. A pydantic model is checked when it is encoded.
 
     Raises:
-        TypeError: the value contains bytes.
-        ValueError: two keys have the same JSON form, or a pydantic dataclass would not be restored.
+        TypeError: the value contains bytes that nothing restores, or a field that would be omitted.
+        ValueError: keys would merge or move, a time would change, or a pydantic dataclass would not be restored.
     """
-    parts: Iterable[Any]
-    if isinstance(value, dict):
-        if not _are_strings(map(type, value)):
-            _check_keys(value)
-        parts = value.values()
-    elif isinstance(value, (list, set, frozenset)) or (isinstance(value, tuple) and not hasattr(value, "_fields")):
-        parts = value
-    elif isinstance(value, _BINARY):
-        raise TypeError(
-            "Bytes in a list, a dict or a header would arrive as text. Pass them as the whole value or as a field of "
-            "a dataclass, or convert them with `base64`."
-        )
+    # Most values are flat.
+    if type(value) is dict and _are_strings(map(type, value)):
+        _check_all(value.values(), _BYTES_IN_COLLECTION)
     else:
-        if hasattr(value, "__pydantic_fields__") and is_pydantic_dataclass(type(value)):
-            _check_restored(value)
-        return
-    # Most collections are flat, or are rows of one table. These tests run no Python code per item.
+        _check_all(value if type(value) is list else (value,), _BYTES_IN_COLLECTION)
+
+
+def _check_all(parts: Collection[Any], bytes_error: str | None) -> None:
+    """Checks the parts of each class together, so that no Python code runs for each row of a table.
+
+    `bytes_error` is None if an annotation restores the bytes in these parts.
+    """
     if _are_scalars(map(type, parts)):
         return
-    searched = set(filter(_is_searched, set(map(type, parts))))
-    if searched and not _are_flat_dicts(parts):
-        for part in parts:
-            if type(part) in searched:
-                check_parts(part)
+    kinds: set[Any] = set(map(type, parts))
+    for kind in kinds - _SCALARS:
+        same = parts if len(kinds) == 1 else [*compress(parts, map(is_, map(type, parts), repeat(kind)))]
+        if issubclass(kind, _BINARY):
+            if bytes_error is not None:
+                raise TypeError(bytes_error)
+        elif issubclass(kind, dict):
+            if kind.__iter__ is not dict.__iter__ or not _are_strings(map(type, chain.from_iterable(same))):
+                _check_keys(same, bytes_error)
+            _check_contents(same, dict.values, bytes_error)
+        elif fields := fields_of(kind):
+            for name, error in fields.items():
+                _check_all([*map(getattr, same, repeat(name), repeat(None))], error)
+            if is_pydantic_dataclass(kind):
+                for each in same:
+                    _check_restored(each)
+        elif issubclass(kind, (list, tuple, set, frozenset)):
+            _check_contents(same, iter, bytes_error)
+        elif issubclass(kind, (datetime, time)):
+            _check_offsets(set(map(kind.utcoffset, same)))
 
 
-@lru_cache(1_000)
-def _is_searched(kind: type) -> bool:
-    return issubclass(kind, (dict, list, tuple, set, frozenset, *_BINARY)) or is_pydantic_dataclass(kind)
+def _check_contents(
+    collections: Collection[Any], items_of: Callable[[Any], Iterable[Any]], bytes_error: str | None
+) -> None:
+    if not _are_scalars(map(type, chain.from_iterable(map(items_of, collections)))):
+        # The parts of a value that contains itself twice would otherwise double at each level.
+        distinct = dict(zip(map(id, collections), collections, strict=True)).values()
+        _check_all([*chain.from_iterable(map(items_of, distinct))], bytes_error)
 
 
-def _are_flat_dicts(parts: Iterable[Any]) -> bool:
-    return (
-        _are_dicts(map(type, parts))
-        and _are_scalars(map(type, chain.from_iterable(map(dict.values, parts))))
-        and _are_strings(map(type, chain.from_iterable(parts)))
-    )
+def _check_keys(dicts: Collection[Any], bytes_error: str | None) -> None:
+    _check_contents(dicts, dict.keys, bytes_error)
+    for each in dicts:
+        # msgspec reads a subclass like a plain dict, which has the order of insertion.
+        if type(each) is not dict and [*each] != [*dict.keys(each)]:
+            raise ValueError(f"This {type(each).__name__} would lose the order of its keys. Convert it with `dict`.")
+        if len(set(map(type, each))) > 1 and len(msgspec.json.decode(encode(dict.fromkeys(each, 0)))) < len(each):
+            raise ValueError('Two keys of a dict have the same JSON form, such as 1 and "1". Use keys of one type.')
 
 
-def _check_keys(value: dict[Any, Any]) -> None:
-    kinds = set(map(type, value))
-    if kinds != {int}:
-        check_parts([*value])
-    if len(kinds) > 1 and len(msgspec.json.decode(encode(dict.fromkeys(value, 0)))) < len(value):
-        raise ValueError('Two keys of a dict have the same JSON form, such as 1 and "1". Use keys of one type.')
+def _check_offsets(offsets: Iterable[timedelta | None]) -> None:
+    if any(map(has_seconds, offsets)):
+        raise ValueError(
+            "A time has a UTC offset with seconds, which its JSON form would lose. Many zones have such an offset "
+            "for early dates. Convert it to UTC."
+        )
 
 
 def _check_restored(instance: Any) -> None:
@@ -184,16 +208,11 @@ def _check_classes(type: Any) -> None:
             raise TypeError(f"{kind.__name__} has no JSON form")
 
 
-#: gevent does not replace this class, whose objects then work across system threads.
-_analysis_lock = RLock()
-
-
 @_cached_if_hashable
 def _converter_of(type: Any) -> Callable[[Any], Any]:
     if is_pydantic_dataclass(type):
         return partial(instance_of, type, convert=as_type)
-    # msgspec can crash if two threads analyze a new type at once.
-    with _analysis_lock:
+    with analysis_lock:
         msgspec.json.Decoder(type)
     # JSON object keys are always strings. `str_keys` converts them to the declared key type, such as `int`.
     convert = partial(msgspec.convert, type=type, str_keys=True, dec_hook=_as_model)

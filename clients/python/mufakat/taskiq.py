@@ -42,7 +42,7 @@ from taskiq.depends.progress_tracker import TaskProgress
 from taskiq.labels import LabelType
 
 from ._adapters import GROUP_LABEL, as_bytes, as_value, decoded, group_in, not_a_group, pause_after, retry_unknown
-from ._encoding import check_finite
+from ._encoding import check_finite, encode
 from ._taskiq.deliveries import Deliveries, give_back
 from ._taskiq.occurrences import Occurrence, Occurrences
 from ._taskiq.send_once import send_once
@@ -230,8 +230,9 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         """Stores the result of a task. A result without a JSON form, such as NaN, is stored as an error."""
         try:
             fields = _fields_of(result, "return_value")
+            encode(fields["error"])
         except (TypeError, ValueError) as error:
-            failed = {"is_err": True, "return_value": None, "error": ValueError(str(error))}
+            failed = {"is_err": True, "return_value": None, "error": _plain_error(result.error or error)}
             fields = result.model_copy(update=failed).model_dump(mode="json")
         await self._results.put(task_id, fields, ttl=self._ttl, evictable=False)
 
@@ -272,6 +273,11 @@ def _fields_of(model: BaseModel, name: str) -> dict[str, Any]:
     model = model.model_copy(update={name: as_stored(getattr(model, name))})
     check_finite(model.model_dump(include={name}))
     return model.model_dump(mode="json")
+
+
+def _plain_error(error: BaseException) -> ValueError:
+    """Returns an error that JSON can carry. The text of the original may have a file name that is not UTF-8."""
+    return ValueError(f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode())
 
 
 def _restored(fields: dict[str, Any], name: str) -> dict[str, Any]:
