@@ -14,8 +14,8 @@ The leader stops after a rejection, a broken connection or too many replies with
 longer needs the transfer. The core would retry a failed transfer immediately. So this module waits, with exponential
 backoff, before it reports a failure to the core.
 
-A transfer that has ended takes no space. The leader releases its payloads, and the follower deletes each received
-snapshot that its core has not installed.
+When a transfer ends, the leader releases its payloads. The follower deletes each complete snapshot that its core has
+not installed. It keeps an unfinished file or payload copy, which the next transfer resumes or replaces.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ PAUSE_SECONDS_MAX = 5.0
 #: A follower that is fetching payloads reports its progress at this interval.
 POLL_SECONDS = 0.5
 #: A transfer fails if the follower fetches no payload for this long, because the leader keeps all of them meanwhile.
-#: It exceeds the timeout of one fetch, after which the follower asks another node.
+#: It exceeds the usual timeout of one fetch, after which the follower asks another node.
 STALL_MS = 45_000
 
 _OF_ANOTHER_GROUP = SnapshotChunkReply(0, refusal="the follower has joined another group")

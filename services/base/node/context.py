@@ -59,7 +59,7 @@ class SpaceStatus:
 
     #: The last successful measurement of the space on the data directory's file system.
     disk_space: DiskSpace | None = None
-    #: Learns after each measurement whether the disk is short. Set by the queue service.
+    #: Learns after each measurement whether this node's disk stops the sends. Set by the queue service.
     on_disk_measured: Callable[[bool], None] | None = None
     #: The data stops growing when less disk space than this is free.
     disk_margin_bytes: int = 0

@@ -49,7 +49,7 @@ class Absent(NamedTuple):
     """A voter that is stopped or behind, with the part of its last report that must survive restarts."""
 
     node: str
-    #: The files that it must keep until it has caught up, and the space that remains for that.
+    #: The files that it must keep until it has caught up, and the rest of its node's disk space.
     kept_bytes: int
     left_bytes: int
 

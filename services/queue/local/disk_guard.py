@@ -38,12 +38,10 @@ class DiskGuard:
         return min(self.reports, default=None)
 
     def on_measured(self, is_short: bool) -> None:
-        context, node = self._context, self._node
-        is_announced = ReportDisk.SINCE <= node.machine.version < REPORTS_SINCE
-        self._is_short = is_short and is_announced and context.node_id in node.configuration.voters
+        self._is_short = is_short and ReportDisk.SINCE <= self._node.machine.version < REPORTS_SINCE
         if self._is_report_due() and not self._is_reporting:
             self._is_reporting = True
-            context.background.start("report the disk space", self._report())
+            self._context.background.start("report the disk space", self._report())
 
     def _is_report_due(self) -> bool:
         reported_ms = self.reports.get(self._context.node_id)

@@ -14,7 +14,7 @@ CASES = 300
 def any_report(random: Random) -> Report:
     room = Room(*[random.choice((AMPLE, random.randrange(100))) for _ in Room._fields])
     disk = DiskState(*[random.random() < 0.2 for _ in range(3)], *[random.randrange(100) for _ in range(3)])
-    return Report(room, disk, keeps_up=random.random() < 0.7)
+    return Report(room, disk._replace(is_awaited=random.random() < 0.1), keeps_up=random.random() < 0.7)
 
 
 class Case:
@@ -25,6 +25,7 @@ class Case:
         self.voters = [f"v{number}" for number in range(random.randint(1, 5))]
         names = [*self.voters, *[f"l{number}" for number in range(random.randint(0, 2))]]
         self.own, self.is_backlog = random.choice(names), random.random() < 0.5
+        self.leader = random.choice(["", *self.voters])
         self.members = {
             name: Member(any_report(random), random.random() < 0.8, random.random() < 0.8) for name in names
         }
@@ -38,7 +39,7 @@ class Case:
         self.decision = self.decide()
 
     def decide(self, **changed: Member):
-        return decide(self.own, self.voters, self.members | changed, is_backlog=self.is_backlog)
+        return decide(self.own, self.voters, self.members | changed, leader=self.leader, is_backlog=self.is_backlog)
 
 
 @pytest.fixture(scope="module")
@@ -61,9 +62,11 @@ def test_exactly_the_short_disks_of_running_voters_stop_a_backlog(cases):
         assert case.decision.short_node in (short if short and case.is_backlog else [""])
 
 
-def test_a_voter_is_needed_unless_a_majority_keeps_up_without_it(cases):
+def test_a_voter_is_needed_in_a_stall_and_if_no_majority_keeps_up_without_it(cases):
     for case in cases:
         able = [each for each in case.majorities if all(case.running[name].keeps_up for name in each)]
+        if case.running[case.own].disk.is_awaited or not case.running.get(case.leader, Report()).keeps_up:
+            able = []
 
         assert case.decision.is_needed == (case.own in case.voters and all(case.own in each for each in able))
 
@@ -115,7 +118,7 @@ def test_all_members_and_all_orders_of_reports_give_the_same_entry(cases):
         for name in case.running:
             members = dict(case.random.sample([*case.members.items()], len(case.members)))
 
-            found = decide(name, case.voters[::-1], members, is_backlog=case.is_backlog)
+            found = decide(name, case.voters[::-1], members, leader=case.leader, is_backlog=case.is_backlog)
 
             assert found._replace(reserve_bytes=0, is_needed=False) == case.decision._replace(
                 reserve_bytes=0, is_needed=False

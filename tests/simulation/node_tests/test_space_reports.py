@@ -1,11 +1,14 @@
 """Tests on simulated nodes what a group learns from the reports about space, and what it remembers."""
 
 from contextlib import contextmanager
+from unittest.mock import Mock
 
 import pytest
 
 from mufakat_server.raft.group.versions import Versions
-from mufakat_server.services.base.node.space import reports
+from mufakat_server.services.base.node.space import guard, reports
+from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.room import AMPLE, SetRoom
 from mufakat_server.services.base.replicated.versions import KNOWN, REPORTS_SINCE
 from mufakat_server.services.simulation.disk import Volume
 from mufakat_server.services.simulation.world import mufakat_world
@@ -16,8 +19,9 @@ MIB = 1 << 20
 
 
 @contextmanager
-def cluster(group):
-    with mufakat_world(seed=5, groups=(group,), settings={"MUFAKAT_HEARTBEAT_MS": "100"}) as world:
+def cluster(groups, nodes=3):
+    settings = {"MUFAKAT_HEARTBEAT_MS": "100"}
+    with mufakat_world(seed=5, nodes=nodes, groups=tuple(groups.split(",")), settings=settings) as world:
         world.until_all_serve()
         world.sleep(3)
         yield world
@@ -136,3 +140,80 @@ def test_members_without_reports_stop_the_sends_until_the_log_version_rises(monk
         assert {(each["reason"], each.get("limit")) for each in (*before, *after)} == {("quota", limit)}
         assert leader.context.nodes["queue"].machine.version == KNOWN
         assert not leader.context.services.queue.disk_guard.reports
+
+
+@pytest.mark.parametrize(("nodes", "version"), [(5, KNOWN), (3, REPORTS_SINCE - 1)], ids=["five", "without reports"])
+def test_followers_at_their_floor_end_a_stall(monkeypatch, version_max, nodes, version):
+    """Each follower has committed all that the leader has, so the others seem to be a majority without it."""
+    version_max[0] = version
+    with cluster("cache", nodes) as world:
+        if version < REPORTS_SINCE:
+            monkeypatch.setattr(reports, "BEACON", b"unknown")
+            world.sleep(reports.VALID_MS / 1000)
+        leader, *followers = leader_first(world, "cache")
+        volumes = [Volume(4_000 * MIB, [node.disk]) for node in followers]
+        for number in range(15):
+            assert ask(world, leader, "/cache/put", key=f"k{number}", val="x" * 400_000)["ok"]
+        for volume in volumes:
+            volume.other_bytes = volume.free_bytes() - 5 * MIB
+        world.sleep(6)
+
+        for _ in range(8):
+            assert ask(world, leader, "/cache/put", key="k0", val="y" * 200_000)["ok"]
+
+        assert ask(world, leader, "/cache/delete", key="k1")["deleted"]
+
+
+def test_the_reserve_for_a_stopped_voter_stays_while_another_group_grows(monkeypatch):
+    monkeypatch.setattr(guard, "plan_disk", plan := Mock(wraps=guard.plan_disk))
+    with cluster("cache,queue") as world:
+        *others, stopped = leader_first(world, "cache")
+        for node in world.nodes.values():
+            Volume(96 * MIB, [node.disk])
+        for number in range(8):
+            assert ask(world, others[0], "/cache/put", key=f"k{number}", val="x" * 400_000, tags=["all"])["ok"]
+        world.sleep(12)
+        usage = stopped.context.nodes["cache"].disk_usage()
+        stopped.kill()
+        world.sleep(3)
+        assert ask(world, others[0], "/cache/invalidate", tag="all")["ok"]
+
+        for _ in range(16):
+            assert ask(world, others[0], "/queue/push", queue="q", payload="x" * 400_000)["ok"]
+        world.sleep(6)
+
+        reserved = max(each.absent_bytes for each in plan.call_args.args[1])
+        assert reserved == pytest.approx(usage.snapshot_bytes + usage.log_bytes, rel=0.1)
+
+
+def test_a_follower_that_is_full_again_and_again_causes_no_snapshots_of_unchanged_data(monkeypatch):
+    """A follower is not full while it receives a snapshot file, although the payloads will not fit."""
+    with cluster("queue") as world:
+        leader, follower = [each.context.nodes["queue"] for each in leader_first(world, "queue")[:2]]
+        usage = follower.disk_usage
+        monkeypatch.setattr(
+            follower, "disk_usage", lambda: usage()._replace(refused_bytes=follower.now_ms() // 6_000 % 2)
+        )
+        world.sleep(20)
+        before = leader.snapshotter.taken, leader.applied_index()
+
+        world.sleep(30)
+
+        assert before[0] and (leader.snapshotter.taken, leader.applied_index()) == before
+
+
+def test_the_leader_drops_a_record_about_other_members_such_as_one_from_a_backup():
+    with cluster("queue") as world:
+        leader = world.leader("queue")
+        replica = leader.context.nodes["queue"]
+        record = SetRoom(AMPLE, AMPLE, "removed", (("removed", 500 * MIB, 0), ("n1", 500 * MIB, 0)))
+
+        async def store():
+            return await propose(replica, record)
+
+        proposed = leader.process.start(store(), "propose")
+        world.sleep(2)
+
+        limits = replica.machine.limits
+        assert proposed.result()["ok"] and (limits.short_node, limits.absent) == ("", ())
+        assert push(world, leader)["ok"]

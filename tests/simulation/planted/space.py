@@ -51,8 +51,8 @@ BUGS = (
     Bug(
         "connected_voter_counts_as_help",
         f"{_SPACE}.decision:decide",
-        "len(helping - {own_id})",
-        "len([name for name in voters if name != own_id and members[name].is_connected])",
+        "is_stalled or len(helping - {own_id})",
+        "own.is_awaited or len([name for name in voters if name != own_id and members[name].is_connected])",
         group=SPACE,
         symptom="a follower refuses a snapshot that fits, because an empty node seems to replace it",
     ),

@@ -15,9 +15,12 @@ class DiskState(NamedTuple):
     is_full: bool = False
     #: The next snapshot needs an entry with this index, because two snapshots cannot have the same index.
     wanted_index: int = 0
-    #: The snapshot and the log, which must stay until the replica has caught up, and the space that remains for that.
+    #: The snapshot and the log, which must stay until the replica has caught up.
     kept_bytes: int = 0
+    #: The rest of the node's space: what is free, and all its other files. So it stays the same while they grow.
     left_bytes: int = 0
+    #: The replica has refused entries a while ago, and the others have not committed them.
+    is_awaited: bool = False
 
 
 class Report(NamedTuple):
@@ -54,7 +57,9 @@ class Decision(NamedTuple):
     wanted_index: int = 0
 
 
-def decide(own_id: str, voters: Collection[str], members: Mapping[str, Member], *, is_backlog: bool) -> Decision:
+def decide(
+    own_id: str, voters: Collection[str], members: Mapping[str, Member], *, leader: str, is_backlog: bool
+) -> Decision:
     """`members` has the voters, the learners and the deciding node. A backlog must fit on every running voter. Other
     data must fit on a majority."""
     running = {name: each.report for name, each in members.items() if each.is_connected and each.is_recent}
@@ -62,6 +67,8 @@ def decide(own_id: str, voters: Collection[str], members: Mapping[str, Member], 
     helping = {name for name, report in voting.items() if report.keeps_up}
     behind = {name: members[name].report.disk for name in sorted(voters) if name not in helping}
     majority, own = len(voters) // 2 + 1, members[own_id].report.disk
+    # While nothing commits, the followers have all committed entries. So counting them would miss a stall.
+    is_stalled = own.is_awaited or (leader in running and not running[leader].keeps_up)
     bounds = zip(*[report.room for report in voting.values()], strict=True)
     rank = 0 if is_backlog else -majority
     return Decision(
@@ -69,7 +76,7 @@ def decide(own_id: str, voters: Collection[str], members: Mapping[str, Member], 
         short_node=next((name for name, report in voting.items() if report.disk.is_short and is_backlog), ""),
         absent=tuple([Absent(name, disk.kept_bytes, disk.left_bytes) for name, disk in behind.items()]),
         reserve_bytes=max([0, *[_reserve_bytes(own, disk) for name, disk in behind.items() if name != own_id]]),
-        is_needed=own_id in voters and len(helping - {own_id}) < majority,
+        is_needed=own_id in voters and (is_stalled or len(helping - {own_id}) < majority),
         awaits_voter=not all([members[name].is_connected for name in voters]),
         avoided=frozenset([name for name in members if name not in running or _lacks_space(running[name].disk)]),
         wants_snapshot=any([report.disk.is_full for report in running.values()]),

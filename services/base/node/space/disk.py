@@ -65,6 +65,8 @@ class GroupFiles(NamedTuple):
 
 class DiskPlan(NamedTuple):
     free_bytes: int
+    #: The files of all groups of the node.
+    own_bytes: int
     #: The node's share of the free space, from 0 to 1.
     share: float
     #: The disk is *short* while less than the margin is free.
@@ -101,6 +103,7 @@ def plan_disk(space: DiskSpace, groups: Collection[GroupFiles]) -> DiskPlan:
     write_share = max(share, 1 / max([each.members for each in groups]))
     return DiskPlan(
         free_bytes=free,
+        own_bytes=own,
         share=share,
         margin_bytes=margin,
         floor_bytes=floor,

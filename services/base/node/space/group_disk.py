@@ -56,6 +56,7 @@ class GroupDisk:
         node, usage, now_ms = self._node, files.usage, self._node.now_ms()
         append_bytes = self._append_bytes(plan, files, decision)
         is_exhausted = append_bytes == 0 and self._is_stuck(usage)
+        is_awaited = is_exhausted and self._is_uncommitted()
         self._refused_index = usage.refused_index
         self._needed_ms = (self._needed_ms or now_ms) if decision.is_needed and node.leader else None
         is_needed = self._needed_ms is not None and now_ms - self._needed_ms >= NEEDED_MS
@@ -71,12 +72,14 @@ class GroupDisk:
             self._short_until_ms = now_ms + SHORT_MS
         if not usage.is_taking_snapshot and not node.is_rebuilding():
             self._maybe_request_snapshot(plan, files, decision)
+        kept_bytes = usage.snapshot_bytes + usage.log_bytes
         self._state = DiskState(
             is_low=self._ceiling_bytes is not None,
             is_full=is_exhausted or usage.refused_bytes > 0,
             wanted_index=self._wanted_index,
-            kept_bytes=usage.snapshot_bytes + usage.log_bytes,
-            left_bytes=plan.free_bytes + usage.older_bytes + usage.payload_file_bytes,
+            kept_bytes=kept_bytes,
+            left_bytes=plan.free_bytes + plan.own_bytes - kept_bytes,
+            is_awaited=is_awaited,
         )
 
     # The log
@@ -115,6 +118,10 @@ class GroupDisk:
         """Returns True if the follower has refused entries a while ago, and no running snapshot will make space."""
         return self._refused_index > self._node.status().last_index and not usage.is_taking_snapshot
 
+    def _is_uncommitted(self) -> bool:
+        """Returns True if the others have not committed the entries that the follower has refused."""
+        return self._refused_index > self._node.status().heard_commit_index
+
     # Snapshots
 
     def _maybe_request_snapshot(self, plan: DiskPlan, files: GroupFiles, decision: Decision) -> None:
@@ -140,7 +147,8 @@ class GroupDisk:
         if is_due and files.first_bytes <= plan.free_bytes:
             self._peak_bytes, self._requested_ms, self._has_helped = size, now_ms, is_asked
             node.request_snapshot(drop_log=is_for_follower)
-            if not usage.new_log_bytes:
+            # Another snapshot of the same data would not help a follower, and would restart its transfer.
+            if not usage.new_log_bytes and (frees_space or takes_space):
                 self._wanted_index = node.applied_index() + 1
 
 

@@ -45,7 +45,7 @@ class SpaceGuard:
         self._memory = MemoryGauge(0)
         self._reclaimer = Reclaimer(self._nodes, context.environment.clock_ms)
         self._disks = {group: GroupDisk(node) for group, node in self._nodes.items()}
-        self._disk = DiskPlan(AMPLE, 1.0, 0, 0, AMPLE, AMPLE, AMPLE)
+        self._disk = DiskPlan(AMPLE, 0, 1.0, 0, 0, AMPLE, AMPLE, AMPLE)
         #: The size of all data when the disk was measured.
         self._planned_bytes = 0
         #: True if the estimates cannot wait for the next measurement of the disk.
@@ -73,7 +73,8 @@ class SpaceGuard:
         self._reclaimer.update(sizes, context.environment.resident_bytes())
         self._check_memory_limit(footprints)
         self._update(footprints)
-        is_short = any([self._disks[group].state.is_short for group in self._nodes if group in self._backlogs])
+        voting = [group for group, node in self._nodes.items() if node.id in node.configuration.voters]
+        is_short = any([self._disks[group].state.is_short for group in voting if group in self._backlogs])
         if is_short and not self._was_short:
             shortages.warning(
                 "the disk is nearly full, so sends are rejected", free=plan.free_bytes, margin=plan.margin_bytes

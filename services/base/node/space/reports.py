@@ -98,7 +98,9 @@ class GroupReports:
         node, configuration = self._node, self._node.configuration
         members = {name: self._member(name, own) for name in configuration.members if name != node.id}
         members[node.id] = Member(own)
-        self.decision = decide(node.id, configuration.voters, members, is_backlog=self._is_backlog)
+        self.decision = decide(
+            node.id, configuration.voters, members, leader=node.leader, is_backlog=self._is_backlog
+        )
         if not node.leads or not node.has_applied_term() or not node.machine.has_state:
             return
         if node.leader_log.last_index() < self.decision.wanted_index:
