@@ -46,7 +46,7 @@ async def test_listings_page_through_all_prefixes_and_nothing_else(site):
         ("cache.lines", "lines", "key", [f"\x1010:{OWN}listed"]),
     ):
         assert [name for name in await pages(site, *listing) if "listed" in name] == also + own
-        assert await pages(site, *listing, prefix=SECOND + "l") == own[2:]
+        assert await pages(site, *listing, prefix=SECOND + "lis") == own[2:]
         assert await pages(site, *listing, prefix=OTHER) == []
     activity = await site.ask(LIMITED, "queue.activity")
     assert [each["queue"] for each in activity["queues"] if "listed" in each["queue"]] == own
