@@ -174,7 +174,9 @@ class BlockedLinks:
         if self._starvation.advance(self._leader, now_ms):
             self._receiving_problem = ""
         elif self._starvation.waited_ms >= self._limit_ms and self._starvation.has_heard_leader:
-            self._receiving_problem = self._problem(f"no entries have arrived from {self._leader}")
+            # An incomplete snapshot may know a more exact cause, such as a payload that no node can read.
+            findings = self._snapshotter.not_ready_reason, f"no entries have arrived from {self._leader}"
+            self._receiving_problem = self._problem("; ".join(filter(None, findings)))
             self.blocked_streams[self._group] = self._leader, self._receiving_problem
             self._complain()
         # A snapshot has its own connections, so it blocks no other group.
