@@ -66,7 +66,7 @@ PARTS: dict[str, Sequence[Command]] = {
     ],
     "cache-seeds": [module("tests.simulation --transactions --seed 2 --seeds 499")],
     "mixed-seeds": [module("tests.simulation --mixed --seed 2 --seeds 499")],
-    "space-seeds": [module("tests.simulation --space --seed 3 --seeds 160")],
+    "space-seeds": [module("tests.simulation --space --seed 3 --seeds 240")],
     # About 1.5 % of the seeds show a documented limit of the verdicts, and any change of the code selects others.
     "health-seeds": [module("tests.simulation --health --seed 3 --seeds 250 --harms-max 7")],
     "admission": [make("sim-admission")],
