@@ -352,12 +352,12 @@ def test_message_keeps_its_properties(one, queue):
     assert not is_redelivered(message)
 
 
-def test_date_in_a_header(one, queue, either):
+def test_date_in_a_header(one, queue):
     date = datetime(2030, 1, 2, tzinfo=UTC)
 
     send(one, queue, 1, headers={"date": date})
 
-    assert either(mufakat="2030-01-02T00:00:00Z", redis=date) == queue.get().headers["date"]
+    assert date == queue.get().headers["date"]
 
 
 @pytest.mark.parametrize(
