@@ -66,7 +66,7 @@ class Shortage(CommandResult, total=False):
 def may_lack_space(context: NodeContext, node: Replica[QueueMachine]) -> bool:
     """Returns False if `shortage` would find none. It is much cheaper."""
     limits = node.machine.limits
-    return bool(limits.short_node or local_queues(context).disk_guard.reports) or limits.room is not None
+    return bool(limits.short_node or local_queues(context).disk_guard.short_node()) or limits.room is not None
 
 
 def shortage(

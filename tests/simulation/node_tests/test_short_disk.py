@@ -3,6 +3,7 @@
 import pytest
 
 from mufakat_server.services.base.node.space.disk import MARGIN_BYTES
+from mufakat_server.services.base.node.space.reports import GroupReports
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import call, leader_first, post, sqs
 
@@ -43,6 +44,16 @@ def test_sends_stop_at_all_nodes_until_the_space_returns(world, position):
 
     assert all(each["reason"] == "quota" and f"disk of {short.name}" in each["detail"] for each in rejected)
     assert push(world, key="k") == {"ok": True, "msg_id": "2"}
+
+
+def test_a_short_node_rejects_sends_before_the_log_names_it(world, monkeypatch):
+    """Regression: on a small disk, the entry waited behind sends that took the rest of the space."""
+    monkeypatch.setattr(GroupReports, "_change", lambda *_: None)
+
+    shorten(world, world.nodes["n1"])
+
+    assert push(world, "n1")["reason"] == "quota"
+    assert push(world, "n2")["ok"]
 
 
 def test_the_log_counts_towards_the_margin_and_a_snapshot_drops_consumed_messages(world):
