@@ -258,8 +258,10 @@ class Snapshotter:
         encoded: _Encoded = self._disk.threads.queue(
             ENCODED_SCARCE_MAX if self.interval.is_shortened else ENCODED_MAX
         )
+        # A leader's snapshot may have replaced the log while this one's payloads were written.
+        retains_nothing = self.interval.is_shortened or meta.index <= self._core.log.snapshot.index
         # Compact the log on disk even if a follower is catching up: it gets its entries from the in-memory log.
-        retain_from = meta.index + 1 if self.interval.is_shortened else self._retain_from(meta.index)
+        retain_from = meta.index + 1 if retains_nothing else self._retain_from(meta.index)
         writing = asyncio.ensure_future(
             self._disk.save_snapshot(meta, _drain(encoded), manifest, compact_index=retain_from - 1)
         )
