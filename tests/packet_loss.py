@@ -25,8 +25,8 @@ def accept_packets(connection: Any) -> None:
     connection.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
 
 
-def bytes_on_the_way(port: int) -> int:
-    """Returns the bytes that the kernel still tries to deliver to this port. A handshake does not count."""
+def bytes_on_the_way(port: int, *, with_handshakes: bool = True) -> int:
+    """Returns the bytes that the kernel still tries to deliver to this port, also for sockets that are closed."""
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-    queues = (row[4] for row in rows if row[2].endswith(f":{port:04X}") and row[3] != _SYN_SENT)
+    queues = (row[4] for row in rows if row[2].endswith(f":{port:04X}") and (with_handshakes or row[3] != _SYN_SENT))
     return sum(int(each.partition(":")[0], 16) for each in queues)

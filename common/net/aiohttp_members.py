@@ -46,5 +46,5 @@ def check_aiohttp() -> None:
 
 def has_member(owner: type, name: str) -> bool:
     """Returns True if the class has a method or a slot of this name, or if one of its constructors uses the name."""
-    constructors = (getattr(each.__init__, "__code__", None) for each in owner.__mro__)  # type: ignore[misc]
+    constructors = (getattr(vars(each).get("__init__"), "__code__", None) for each in owner.__mro__)
     return hasattr(owner, name) or any(name in code.co_names for code in constructors if code is not None)

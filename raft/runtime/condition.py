@@ -34,7 +34,7 @@ class Condition:
     closed: RaftError | None = None
 
     def fault_error(self) -> RaftError:
-        """Returns the error for a request to a node whose disk is full or stuck, or whose link is blocked."""
+        """Returns the error that names this node's fault: a full disk, a stuck disk or a blocked link."""
         if self.is_disk_full:
             return StorageFailed(DISK_FULL)
         if self.stuck_reason:

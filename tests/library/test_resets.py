@@ -52,8 +52,8 @@ class LossyNode(ScriptedNode):
             if not each.is_closing():
                 drop_packets(each.get_extra_info("socket"))
 
-    def bytes_on_the_way(self) -> int:
-        return bytes_on_the_way(self.port)
+    def bytes_on_the_way(self, with_handshakes=False) -> int:
+        return bytes_on_the_way(self.port, with_handshakes=False)
 
 
 @asynccontextmanager

@@ -142,7 +142,7 @@ def test_ioredis_continues_through_haproxy_on_its_own_host(routes, tmp_path):
             since_s = time.monotonic()
             wait_until(lambda since_s=since_s: fewest_answers(clients, since_s) >= 40, timeout_seconds=30)
             assert route.incremented_s < max(each.incremented_s for each in routes)
-            wait_until(lambda route=route: not bytes_on_the_way(route.port), timeout_seconds=5)
+            wait_until(lambda route=route: not bytes_on_the_way(route.port, with_handshakes=False), timeout_seconds=5)
             route.apply(accept_packets)
 
         assert (clients[0].audit()[0], clients[0].output.errors(0)) == (0, [])

@@ -12,7 +12,7 @@ from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.identity import NODE_HEADER
 from mufakat_server.raft.transport.timeouts import PeerTimeouts
 from tests.helpers import eventually, serving
-from tests.lost_packets import bytes_on_the_way, lose_incoming, needs_linux
+from tests.packet_loss import bytes_on_the_way, drop_packets, needs_linux
 from tests.raft.node.peer_stubs import Receiver, linked
 
 #: The kernel does not end a silent stream by itself during a test.
@@ -28,7 +28,7 @@ async def link_to_lossy_peer(*, loses: bool = True) -> AsyncIterator[tuple[PeerL
         response = web.WebSocketResponse() if request.method == "GET" else web.Response()
         response.headers[NODE_HEADER] = "a"
         if loses:
-            lose_incoming(request.get_extra_info("socket"))
+            drop_packets(request.get_extra_info("socket"))
         await response.prepare(request)
         if isinstance(response, web.WebSocketResponse):
             frames.extend([message.data async for message in response])

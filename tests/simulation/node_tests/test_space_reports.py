@@ -1,4 +1,4 @@
-"""Tests on simulated nodes what a group learns from the reports about space, and what it remembers."""
+"""Tests the members' reports about space on simulated nodes, also across restarts and releases."""
 
 from contextlib import contextmanager
 from unittest.mock import Mock

@@ -85,7 +85,8 @@ def decide(
 
 
 def _reserve_bytes(own: DiskState, other: DiskState) -> int:
-    """The data that fits beside the reserve must fit beside the other voter's files. A larger disk needs less."""
+    """Returns the space to keep free, so that an absent voter can receive this node's data beside its own files. The
+    reserve is smaller if that voter has a larger disk."""
     return min(other.kept_bytes, own.kept_bytes + own.left_bytes - other.left_bytes)
 
 

@@ -9,7 +9,7 @@ from aiohttp import web
 from mufakat_server.services.protocols.http import request_relay
 from mufakat_server.services.protocols.http.stream import relay
 from tests.helpers import eventually, serving
-from tests.lost_packets import bytes_on_the_way, lose_incoming, needs_linux
+from tests.packet_loss import bytes_on_the_way, drop_packets, needs_linux
 from tests.services.protocols.http.stream.toys import toy_node
 
 pytestmark = needs_linux
@@ -24,7 +24,7 @@ async def relay_to_lossy_node(monkeypatch):
 
     async def serve(request):
         if request.path != "/health":
-            lose_incoming(request.get_extra_info("socket"))
+            drop_packets(request.get_extra_info("socket"))
         if request.path != "/stream":
             return web.json_response({"ok": True, "id": "far"})
         opened = web.WebSocketResponse()
