@@ -59,6 +59,8 @@ class SpaceStatus:
 
     #: The last successful measurement of the space on the data directory's file system.
     disk_space: DiskSpace | None = None
+    #: A voter whose short disk stops the sends, according to the members' last reports. Empty if there is none.
+    short_node: str = ""
     #: Learns after each measurement whether this node's disk stops the sends. Set by the queue service.
     on_disk_measured: Callable[[bool], None] | None = None
     #: The data stops growing when less disk space than this is free.

@@ -1,8 +1,7 @@
-"""Stops this node's sends at once if its own disk is short, because a log entry may wait behind other sends.
+"""Announces short disks with `ReportDisk` entries while the group may have a member of the previous release.
 
-While the group may have a member of the previous release, it also announces short disks with `ReportDisk` entries.
-These entries change no replicated state: each node only notes them here. From `REPORTS_SINCE` on, the leader names
-the short disk in the log instead (`services.base.node.space`).
+These entries change no replicated state: each node only notes them here. From `REPORTS_SINCE` on, the members'
+reports replace them (`services.base.node.space`).
 """
 
 from contextlib import suppress
@@ -19,8 +18,6 @@ from ..replicated.machine import QueueMachine
 
 #: A node repeats its report this often. A report expires, because its node may have stopped.
 REPORT_AGAIN_MS, REPORT_VALID_MS = 2_000, 15_000
-#: A measurement counts this long without the log, because the next one may hang.
-OWN_VALID_MS = 5_000
 
 
 class DiskGuard:
@@ -29,7 +26,6 @@ class DiskGuard:
         self._node = node
         #: The cluster time of the last report of each node with a short disk. Usually empty.
         self.reports: dict[str, int] = {}
-        self._short_until_ms = 0
         #: What this node must announce.
         self._is_short = False
         self._is_reporting = False
@@ -37,15 +33,12 @@ class DiskGuard:
 
     def short_node(self) -> str | None:
         """Returns the id of a node whose disk is short, or None."""
-        if self._short_until_ms and self._node.now_ms() < self._short_until_ms:
-            return self._context.node_id
         if self.reports:
             oldest_ms = self._node.cluster_time_ms() - REPORT_VALID_MS
             self.reports = {node: time_ms for node, time_ms in self.reports.items() if time_ms > oldest_ms}
         return min(self.reports, default=None)
 
     def on_measured(self, is_short: bool) -> None:
-        self._short_until_ms = self._node.now_ms() + OWN_VALID_MS if is_short else 0
         self._is_short = is_short and ReportDisk.SINCE <= self._node.machine.version < REPORTS_SINCE
         if self._is_report_due() and not self._is_reporting:
             self._is_reporting = True

@@ -65,8 +65,13 @@ class Shortage(CommandResult, total=False):
 
 def may_lack_space(context: NodeContext, node: Replica[QueueMachine]) -> bool:
     """Returns False if `shortage` would find none. It is much cheaper."""
-    limits = node.machine.limits
-    return bool(limits.short_node or local_queues(context).disk_guard.short_node()) or limits.room is not None
+    return bool(_short_node(context, node)) or node.machine.limits.room is not None
+
+
+def _short_node(context: NodeContext, node: Replica[QueueMachine]) -> str | None:
+    """A report arrives before the leader's log entry, which may wait behind sends that fill the disk. The entry also
+    reaches a node that gets no reports from the short one."""
+    return context.space.short_node or node.machine.limits.short_node or local_queues(context).disk_guard.short_node()
 
 
 def shortage(
@@ -76,7 +81,7 @@ def shortage(
     effect: str = "no message was added",
 ) -> Shortage | None:
     """Returns the rejection of new data in `queues`, or None if the nodes have space for it."""
-    if short := node.machine.limits.short_node or local_queues(context).disk_guard.short_node():
+    if short := _short_node(context, node):
         return Shortage(
             reason="quota",
             detail=f"The disk of {short} is nearly full, so {effect}. Consume or purge messages, or free "

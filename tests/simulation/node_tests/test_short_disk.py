@@ -46,14 +46,13 @@ def test_sends_stop_at_all_nodes_until_the_space_returns(world, position):
     assert push(world, key="k") == {"ok": True, "msg_id": "2"}
 
 
-def test_a_short_node_rejects_sends_before_the_log_names_it(world, monkeypatch):
+def test_all_nodes_reject_sends_before_the_log_names_the_short_disk(world, monkeypatch):
     """Regression: on a small disk, the entry waited behind sends that took the rest of the space."""
     monkeypatch.setattr(GroupReports, "_change", lambda *_: None)
 
     shorten(world, world.nodes["n1"])
 
-    assert push(world, "n1")["reason"] == "quota"
-    assert push(world, "n2")["ok"]
+    assert [push(world, name)["reason"] for name in world.nodes] == ["quota"] * 3
 
 
 def test_the_log_counts_towards_the_margin_and_a_snapshot_drops_consumed_messages(world):

@@ -39,7 +39,7 @@ class SpaceGuard:
     def __init__(self, context: NodeContext, nodes: Mapping[str, HostedReplica], backlogs: Collection[str]) -> None:
         self._context, self._nodes, self._backlogs = context, nodes, backlogs
         self._reports = {
-            group: GroupReports(node, context.background, is_backlog=group in backlogs)
+            group: GroupReports(context, node, is_backlog=group in backlogs)
             for group, node in self._nodes.items()
         }
         self._memory = MemoryGauge(0)

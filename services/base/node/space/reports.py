@@ -5,10 +5,10 @@ from contextlib import suppress
 
 from msgspec import to_builtins
 
-from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.wire import WireError, pack, unpacker
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.errors import RaftError
+from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import HostedReplica
 from mufakat_server.services.base.replicated.room import Absent, Room, SetRoom
@@ -29,8 +29,8 @@ _unpack_report = unpacker(Report)
 
 
 class GroupReports:
-    def __init__(self, node: HostedReplica, background: Background, *, is_backlog: bool) -> None:
-        self._node, self._background, self._is_backlog = node, background, is_backlog
+    def __init__(self, context: NodeContext, node: HostedReplica, *, is_backlog: bool) -> None:
+        self._context, self._node, self._is_backlog = context, node, is_backlog
         #: None until the disk is measured.
         self.own: Report | None = None
         self.decision = Decision()
@@ -101,6 +101,8 @@ class GroupReports:
         self.decision = decide(
             node.id, configuration.voters, members, leader=node.leader, is_backlog=self._is_backlog
         )
+        if self._is_backlog:
+            self._context.space.short_node = self.decision.short_node
         if not node.leads or not node.has_applied_term() or not node.machine.has_state:
             return
         if node.leader_log.last_index() < self.decision.wanted_index:
@@ -108,7 +110,7 @@ class GroupReports:
                 node.leader_log.advance_time()
         if node.machine.version >= SetRoom.SINCE and not self._is_proposing and (command := self._change(own)):
             self._is_proposing = True
-            self._background.start("set the room", self._propose(command))
+            self._context.background.start("set the room", self._propose(command))
 
     def _change(self, own: Report) -> SetRoom | None:
         """Returns the command that records the decision, unless the log has nearly the same one."""
