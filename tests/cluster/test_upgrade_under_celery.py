@@ -1,4 +1,4 @@
-"""Upgrades real nodes of release 0.3.0 one by one, while a Celery worker consumes from several queues."""
+"""Upgrades real nodes of release 0.4.0 one by one, while a Celery worker consumes from several queues."""
 
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -20,8 +20,7 @@ from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
-#: 0.3.0, the last release whose consumers wait on only one queue.
-RELEASE = "f60284f9"
+RELEASE = "eca1a505"
 QUEUES = [f"customer{number}" for number in range(5)]
 #: The worker starts at least this many tasks between two steps.
 TASKS_PER_STEP = 50

@@ -14,16 +14,11 @@ import mufakat
 import mufakat.sync
 import mufakat.testing
 from mufakat import Backoff, GroupLimits, Hold, queue_admin
-from mufakat._connection import unsupported
-from mufakat._connection.unsupported import NOT_UPGRADED
 from mufakat.taskiq import MufakatBroker
-from tests.helpers import WITHIN_SECONDS, eventually
+from tests.helpers import eventually
 from tests.library.queue_tools import has_stats, simulated
 from tests.library.scripted import concurrently, given, scripted
-from tests.released.checkout import released_node
 
-OLD_NODE = (400, {"reason": "bad_request", "detail": "There is no field `hold`."})
-OLD_MEMBER = (503, {"reason": "not_ready", "detail": NOT_UPGRADED})
 #: The simulated time from a delivery to the start of its job is below this.
 SLACK_SECONDS = 0.1
 
@@ -73,8 +68,7 @@ async def test_settings_and_exceptions_are_set_listed_and_reset(mk, key, monkeyp
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_sync_client_uses_limits_and_holds_in_a_new_test_cluster(monkeypatch):
-    monkeypatch.setattr(unsupported, "UNSUPPORTED_SECONDS", 0.0)
+def test_sync_client_uses_limits_and_holds_in_a_new_test_cluster():
     with mufakat.testing.cluster(nodes=1) as cluster, mufakat.sync.connect(cluster.addresses) as mk:
         queue = mk.queue("q")
         queue.configure_group("a", concurrency=2)
@@ -179,55 +173,22 @@ async def test_invalid_hold_leaves_the_message_unsettled(other, key):
     assert await message.ack()
 
 
-# Older nodes
-
-
-@pytest.mark.parametrize("answer", [OLD_NODE, OLD_MEMBER], ids=["old node", "old member"])
 @pytest.mark.parametrize("is_in_background", [False, True])
-async def test_unsupported_hold_is_reported_and_requeues_the_message(answer, is_in_background, monkeypatch, caplog):
-    monkeypatch.setattr(unsupported, "UNSUPPORTED_SECONDS", 0.0)
+async def test_rejected_hold_is_reported_and_requeues_the_message(is_in_background, caplog):
+    answer = 400, {"reason": "bad_request", "detail": "The message has no message group."}
     async with scripted(queue_deq={"messages": [given()]}, queue_nack=None) as (client, node):
         message = await client.queue("q").take()
         if is_in_background:
             async with concurrently(message.nack(7, hold="queue")):
                 await node.wait_asked("queue.nack")
                 node.script["queue_nack"] = lambda asked: answer if "hold" in asked.body else {}
-            await eventually(lambda: "do not support `hold`" in caplog.text)
+            await eventually(lambda: "no message group" in caplog.text)
         else:
             node.script["queue_nack"] = lambda asked: answer if "hold" in asked.body else {}
-            with pytest.raises(mufakat.Refused, match=r"do not support `hold`.*was requeued"):
+            with pytest.raises(mufakat.Refused, match=r"no message group.*was requeued"):
                 await message.nack(7, hold="queue")
 
         assert {"msg_id": "1", "receipt": "1", "delay": 7} == node.asked[-1].body
-
-
-async def test_limits_fail_while_a_member_is_too_old(monkeypatch):
-    monkeypatch.setattr(unsupported, "UNSUPPORTED_SECONDS", 0.0)
-    async with scripted(queue_config=OLD_MEMBER) as (client, _):
-        with pytest.raises(mufakat.Refused, match="do not support `per_second`"):
-            await client.queue("q").configure(paused=True, per_second=1)
-
-
-@pytest.mark.nightly
-@pytest.mark.cluster
-async def test_node_of_0_3_0_gives_clear_errors(tmp_path):
-    with released_node("f60284f9", tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
-        async with mufakat.connect(f"http://127.0.0.1:{node.port}") as mk:
-            queue = mk.queue("q")
-            await queue.send(1, group="a")
-            message = await queue.take()
-
-            for call in (
-                queue.configure(paused=True, burst=1, per_second=1),
-                queue.configure_group("a", paused=True),
-                queue.reset_group("a"),
-                queue.exceptions(),
-                message.nack(3_600, hold="group"),
-            ):
-                with pytest.raises(mufakat.Refused, match="Some nodes do not support") as raised:
-                    await call
-                assert "unsupported" == raised.value.reason
-            assert await has_stats(queue, delayed=1, in_flight=0)
 
 
 # Start times

@@ -249,25 +249,6 @@ async def test_buffered_message_that_was_lost_is_skipped():
         assert 3 == (await anext(coming)).payload
 
 
-async def test_request_is_repeated_without_new_fields_for_an_older_node():
-    """Regression: during an upgrade, unprocessed messages stayed hidden until their visibility timeout."""
-
-    def refuse(asked: ReceivedRequest) -> ScriptedResponse:
-        if later := {"unseen", "consumed"} & asked.body.keys():
-            return 400, {"reason": "bad_request", "detail": f"There is no field {later} here."}
-        return {}
-
-    async with scripted(queue_nack=refuse, queue_extend=refuse) as (client, node):
-        message = await first_of(client.queue("q").consume(), node, 1)
-        await message.extend(30)
-        assert not message.lost
-        assert await message.give_back()
-
-        named = {"msg_id": "1", "receipt": "1"}
-        assert {**named, "visibility": 30} == node.of("queue.extend")[-1].body
-        assert named == node.of("queue.nack")[-1].body
-
-
 @pytest.mark.parametrize(("text", "value"), [("1e999", inf), ("9" * 5000, Decimal("9" * 5000))])
 async def test_huge_number_in_a_payload_does_not_break_the_connection(text, value):
     """Regression: each delivery of an undecodable payload broke the connection and failed all pending requests."""

@@ -12,7 +12,7 @@ that `_isolation` describes.
 """
 
 from ._consuming.consumer import EXTENDED_MAX, EXTENDED_SHARE, FORGOTTEN_SECONDS, Consumer
-from ._consuming.message import END_SECONDS, LATER_FIELDS, REASON_MAX, RETRY, Draft, Message, Payload, reason_of
+from ._consuming.message import END_SECONDS, REASON_MAX, RETRY, Draft, Message, Payload, reason_of
 from ._consuming.source import Source
 
 __all__ = [
@@ -20,7 +20,6 @@ __all__ = [
     "EXTENDED_MAX",
     "EXTENDED_SHARE",
     "FORGOTTEN_SECONDS",
-    "LATER_FIELDS",
     "REASON_MAX",
     "RETRY",
     "Consumer",

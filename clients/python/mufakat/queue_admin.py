@@ -5,12 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
 from ._arguments import check_limit, group_of, several
 from ._client_base import ClientBase
-from ._connection.unsupported import ask_if_supported, unsupported
 from ._sweeps import Progress, sweep
 from ._values import from_stored
 from .errors import Refused
@@ -22,7 +20,7 @@ EXCEPTIONS_PAGE_MAX = 1_000
 #: The node counts the messages that these settings remove. That can take longer than an ordinary request.
 RETENTION_SETTINGS = frozenset({"message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"})
 COUNTING_SECONDS = 15.0
-#: The delivery limits. Older nodes do not support them.
+#: The delivery limits.
 LIMIT_SETTINGS = frozenset({
     "concurrency", "per_second", "burst", "group_concurrency", "group_per_second", "group_burst",
 })  # fmt: skip
@@ -147,18 +145,13 @@ class Administering:
         `group_per_second` and `group_burst` do so for each message group. `paused=False` also ends a hold.
 
         Raises:
-            Refused: a setting is invalid, or some nodes do not support it (`reason` is `unsupported`).
+            Refused: a setting is invalid.
         """
         for name, value in settings.items():
             if name in LIMIT_SETTINGS and value is not None:
                 check_limit(value, name)
         wait = COUNTING_SECONDS if RETENTION_SETTINGS & settings.keys() else 0.0
-        ask, body = partial(self.client.calls.ask, wait=wait), {"queue": self.name, **settings}
-        # An older node names the first field that it does not know.
-        new = next((name for name in settings if name in LIMIT_SETTINGS or name == "group"), None)
-        answer = await (
-            ask("queue.config", body) if new is None else ask_if_supported(ask, "queue.config", body, new)
-        )
+        answer = await self.client.calls.ask("queue.config", {"queue": self.name, **settings}, wait=wait)
         if "removes" in answer:
             verb = "would remove" if settings.get("dry_run") else "remove"
             logger.warning("queue %r: the settings %s existing messages: %s", self.name, verb, answer["removes"])
@@ -189,20 +182,11 @@ class Administering:
         await self.configure(group=group_of(group), reset=True)
 
     async def exceptions(self) -> list[GroupLimits]:
-        """Returns the message groups that have an exception or a hold, sorted by name.
-
-        Raises:
-            Refused: the node is too old (`reason` is `unsupported`).
-        """
+        """Returns the message groups that have an exception or a hold, sorted by name."""
         found: list[GroupLimits] = []
         body: dict[str, Any] = {"queue": self.name, "limit": EXCEPTIONS_PAGE_MAX}
         while True:
-            try:
-                page = await self.client.calls.ask("queue.exceptions", body, changes=False)
-            except Refused as error:
-                if error.reason == "no_such_route":
-                    raise unsupported("exceptions") from error
-                raise
+            page = await self.client.calls.ask("queue.exceptions", body, changes=False)
             found += map(_group_limits, page["exceptions"])
             if page["next"] is None:
                 return found

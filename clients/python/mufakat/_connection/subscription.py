@@ -14,7 +14,7 @@ from typing import Any
 from ..backoff import BETWEEN_CALLS
 from ..errors import MufakatError, Unavailable
 from .calls import Calls, FailedAttempt
-from .link import Answer, Ended, Events, NodeLost, OnLate, Unreachable
+from .link import Ended, Events, NodeLost, OnLate, Unreachable
 from .nodes import Link, Nodes
 
 #: A subscription counts as established after its first event, or after this time without an error. Within this time,
@@ -22,8 +22,6 @@ from .nodes import Link, Nodes
 BEGUN_SECONDS = 4.0
 #: A warning is logged if no node accepts the subscription for this time. A normal election is shorter.
 OUTAGE_SECONDS = 5.0
-#: A request that a node does not support is repeated for this time, because that node may just be starting.
-UNSUPPORTED_SECONDS = 1.0
 #: Limits of one connection or one client. A subscription treats them like the limit of a full node.
 CLIENT_LIMITS = ("stream_waiting_max", "http_waiting_max")
 
@@ -37,8 +35,6 @@ class Subscription:
         body: returns the request body. It is called again for each new node.
         credit: returns the initial credit, which is the number of events that a new node may send.
         on_late: receives events that arrive after `close`.
-        fallback: sees each response that ends the subscription. If the node does not support the request, it returns
-            other events or an error.
     """
 
     def __init__(
@@ -48,7 +44,6 @@ class Subscription:
         body: Callable[[], Mapping[str, Any]],
         credit: Callable[[], int],
         on_late: OnLate = lambda _: None,
-        fallback: Callable[[Answer], Events | MufakatError | None] | None = None,
     ) -> None:
         self._calls = calls
         self._operation = operation
@@ -56,7 +51,6 @@ class Subscription:
         self._body = body
         self._credit = credit
         self._on_late = on_late
-        self._fallback = fallback
         self._link: Link | None = None
         self._events: Events | None = None
         self._subscribed_s = 0.0
@@ -90,19 +84,7 @@ class Subscription:
                 return event
             except (NodeLost, Unreachable, Ended) as trouble:
                 is_moving = self._events is not None and self._events.is_moving
-                tried: FailedAttempt | None
-                match self._fallback(trouble.answer) if self._fallback and isinstance(trouble, Ended) else None:
-                    case Events() as events:
-                        self._events, self._has_begun, search, other = events, True, None, None
-                        self._outage.end()
-                        continue
-                    case MufakatError() as unsupported if self._link is not None:
-                        # An established subscription proves that other nodes support the request.
-                        self._calls.nodes.avoid(self._group, self._link)
-                        tried, self._events = FailedAttempt(unsupported), None
-                        until_s = min(until_s, loop.time() + UNSUPPORTED_SECONDS)
-                    case _:
-                        tried = None if is_moving else self._classify(trouble)
+                tried = None if is_moving else self._classify(trouble)
             # A busy node or client may take long for a rejection. That must not look like a working subscription.
             is_full = tried is not None and (tried.full_node or tried.error.facts.get("limit") in CLIENT_LIMITS)
             may_have_worked = self._events is not None and not self._events.is_unanswered and not is_full

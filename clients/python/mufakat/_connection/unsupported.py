@@ -9,8 +9,9 @@ from typing import Any
 
 from ..backoff import BETWEEN_CALLS
 from ..errors import MufakatError, Refused
-from .subscription import UNSUPPORTED_SECONDS
 
+#: A request that a node does not support is repeated for this time, because that node may just be starting.
+UNSUPPORTED_SECONDS = 1.0
 #: The response of a newer node whose group still has older members.
 NOT_UPGRADED = "Some nodes of the group do not support this request yet; upgrade all of them first."
 #: The start of an older node's response to a new field.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from math import inf
 from typing import Any
@@ -23,7 +23,6 @@ from .._values import from_stored
 from ..backoff import Backoff
 from ..errors import MufakatError, OutcomeUnknown, Unavailable
 from .message import RETRY, VISIBILITY_SECONDS, Message, reason_of
-from .older_nodes import Deliveries, Fallback
 from .source import Source
 
 #: Fraction of the visibility timeout after which a message is extended.
@@ -89,12 +88,8 @@ class Consumer(Holder):
         self._timer_s = inf
         #: Number of running calls of `_extend`.
         self._extending = 0
-        body = {**self.source.fields, "visibility": visibility, "consumer": client.name}
-        self._fallback = None if self.source.is_single else Fallback(self.source, self._dequeue)
-        fallback = partial(self._fallback.subscribe, self._credit, self.on_late) if self._fallback else None
-        self._subscription = Subscription(
-            self.calls, "queue.consume", lambda: body, self._credit, self.on_late, fallback
-        )
+        body = self._body = {**self.source.fields, "visibility": visibility, "consumer": client.name}
+        self._subscription = Subscription(self.calls, "queue.consume", lambda: body, self._credit, self.on_late)
         client.holders[self] = None
 
     async def next(self, kind: Any) -> Message[Any]:
@@ -209,20 +204,14 @@ class Consumer(Holder):
         return kept
 
     async def _take(self, count: int, wait: float) -> list[Message[Any]]:
-        taking = self._fallback.take if self._fallback else partial(self._dequeue, self.source.fields)
-        return [self._receive({"data": delivery}) for delivery in await taking(count, wait)]
-
-    async def _dequeue(
-        self, queues: Mapping[str, Any], count: int, wait: float, final: Sequence[str] = ()
-    ) -> Deliveries:
         def undo(answer: Mapping[str, Any] | None) -> None:
             for delivery in deliveries_in(answer or {}):
                 self.on_late({"data": delivery})
 
-        body = {**queues, "visibility": self.visibility, "consumer": self.client.name, "wait": wait, "max": count}
+        body = {**self._body, "wait": wait, "max": count}
         # No idempotency key is needed: the node requeues the messages if the caller has disconnected.
-        answer = await self.client.calls.ask("queue.deq", body, changes=False, wait=wait, undo=undo, final=final)
-        return deliveries_in(answer)
+        answer = await self.client.calls.ask("queue.deq", body, changes=False, wait=wait, undo=undo)
+        return [self._receive({"data": delivery}) for delivery in deliveries_in(answer)]
 
     def resize(self, concurrency: int) -> None:
         """Changes the capacity of a subscription. Call it in the event loop; `next` may be waiting.

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass
-from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Protocol, TypeVar
 
 from .._arguments import seconds, several, text
 from .._client_base import ClientBase
 from .._connection.calls import Calls
-from .._connection.unsupported import Ask, ask_if_supported
 from .._isolation import Isolation
 from .._tasks import Body, is_failure
 from ..backoff import Backoff
@@ -27,9 +25,6 @@ VISIBILITY_SECONDS = 30.0
 #: The default of `retry`, which leaves the backoff to the queue. Its own delays apply only in a cluster whose queues
 #: have no default backoff, because failed messages would return at once there.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
-#: Request fields that nodes of older releases reject. `unseen` tells the node not to count a delivery as an attempt.
-#: `consumed` ties a message to this connection: if the process dies, it is requeued before its visibility timeout.
-LATER_FIELDS = frozenset({"unseen", "consumed", "reason", "last_attempt"})
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
 #: The start of a shortened traceback gets this many characters, even if the exception has a long message.
@@ -37,6 +32,8 @@ _TRACEBACK_START_MIN = 200
 _OMITTED_FRAMES = "\n  ...\n"
 
 Payload = TypeVar("Payload")
+#: `Calls.ask` or `Calls.ask_until_answered`.
+Ask = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -167,8 +164,7 @@ class Message(Generic[Payload]):
             hold: `group` or `queue`. No message of this message's group or queue is delivered during the `delay`.
 
         Raises:
-            Refused: the message has no group to hold, or some nodes do not support `hold`. The message was still
-                requeued with its `delay`.
+            Refused: the message has no group to hold. It was still requeued with its `delay`.
         """
         fields: dict[str, Any] = {}
         if hold is not None:
@@ -274,14 +270,14 @@ class Message(Generic[Payload]):
         body = {"msg_id": self.id, "receipt": self._receipt, **more}
         client = self._consumer.client
         try:
-            answer = await _ask_compatibly(client.calls.ask, operation, body)
+            answer = await _settle(client.calls.ask, operation, body)
         except (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown) as error:
             if then and isinstance(error, Unavailable | Overloaded):
                 self._has_ended, settling.obstacle = False, reason_of(error)
                 asyncio.get_running_loop().call_later(self.visibility or VISIBILITY_SECONDS, self._give_up, settling)
             else:
                 # Retry in the background. Otherwise another consumer would repeat the work.
-                retrying = _ask_compatibly(client.calls.ask_until_answered, operation, body)
+                retrying = _settle(client.calls.ask_until_answered, operation, body)
                 settling.retrying = client.background.start(retrying, f"mufakat retries settling {self!r}")
             raise
         except Exception:
@@ -340,8 +336,9 @@ class Message(Generic[Payload]):
     async def _extend(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         body = {"msg_id": self.id, "receipt": self._receipt, **fields}
         if self._consumer.is_subscribed:
+            # Tie the message to this connection. If the process dies, it is requeued before its visibility timeout.
             body["consumed"] = True
-        answer = await _ask_compatibly(partial(self._consumer.client.calls.ask, changes=False), "queue.extend", body)
+        answer = await self._consumer.client.calls.ask("queue.extend", body, changes=False)
         if not answer["ok"]:
             self.on_lost()
         return answer
@@ -380,30 +377,17 @@ def _shortened(reason: str) -> str:
     return (start + end)[:REASON_MAX]
 
 
-async def _end_with_hold(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """If the cluster rejects the hold, the message is still in flight. So this settles it before it raises."""
+async def _settle(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
+    """If the cluster rejects a `hold`, the message is still in flight. So this settles it before it raises."""
     try:
-        return await ask_if_supported(ask, operation, body, "hold")
+        return await ask(operation, body)
     except Refused as error:
-        if error.reason not in ("bad_request", "unsupported"):
+        if "hold" not in body or error.reason != "bad_request":
             raise
         is_nack = operation == "queue.nack"
         omitted = ("hold",) if is_nack else ("hold", "delay")
-        answer = await _ask_compatibly(ask, operation, {name: body[name] for name in body if name not in omitted})
+        answer = await ask(operation, {name: body[name] for name in body if name not in omitted})
         if not answer.get("ok"):
             return answer
         outcome = "was requeued with its delay" if is_nack else "is a dead letter"
         raise Refused(f"{error} The message {outcome}, but nothing else waits.", reason=error.reason) from None
-
-
-async def _ask_compatibly(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """Sends a request. If an older node rejects it, sends it again without `LATER_FIELDS`."""
-    if "hold" in body:
-        return await _end_with_hold(ask, operation, body)
-    try:
-        return await ask(operation, body)
-    except Refused as error:
-        known = {name: value for name, value in body.items() if name not in LATER_FIELDS}
-        if error.reason != "bad_request" or known == body:
-            raise
-        return await ask(operation, known)

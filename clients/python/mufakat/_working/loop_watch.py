@@ -238,7 +238,7 @@ class LoopWatch:
         page: dict[str, Any] = {"queue": queue, "state": "in_flight", "limit": PEEKED_MAX}
         while True:
             answer = await calls.ask("queue.peek", page, changes=False)
-            # A node of an older release shows no receipt, and needs none.
+            # A node of 0.4.0 shows no receipt, and needs none.
             bodies = (
                 {"msg_id": each["msg_id"], "receipt": each.get("receipt"), "visibility": visibility}
                 for each in answer["messages"]
