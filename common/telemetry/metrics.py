@@ -167,6 +167,8 @@ class Metrics:
     mufakat_queue_fullness_ratio = GaugeFamily("Used share of a limit, and its largest queue", "limit", "queue")
     mufakat_queue_dead_fullness_ratio = GaugeFamily("Used share of the space for dead letters", "limit", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
+    mufakat_queue_silent_consumers = GaugeFamily("Consumers that are skipped until their client responds to a ping")
+    mufakat_queue_unused_turns_total = CounterFamily("Turns at a limited queue that another node did not use in time")
     mufakat_queue_delivered_total = CounterFamily("Messages that this node delivered to consumers", "queue")
     mufakat_queue_taken_total = CounterFamily("Messages that all nodes together delivered to consumers", "queue")
     queue_redelivered_total = CounterFamily("Deliveries of messages that had been delivered before")

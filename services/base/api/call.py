@@ -115,6 +115,14 @@ class Call(ABC, Generic[MachineT]):
         if thousands of such operations may get items at once."""
         return None
 
+    async def wait_response(self) -> None:
+        """Pings the client, and waits until it sends anything. Returns at once if the protocol has no pings.
+
+        Raises:
+            ApiError: the node is stopping.
+        """
+        return None
+
     @property
     def connection_state(self) -> Parts:
         """A table in which operations keep objects, by class, until the connection ends. Not kept over plain HTTP."""
