@@ -72,6 +72,8 @@ def threads_of(world: World) -> Iterator[None]:
         future: Future[Any] = Future()
 
         def run() -> None:
+            if not future.set_running_or_notify_cancel():
+                return
             try:
                 future.set_result(call(*arguments, **named))
             except BaseException as error:
