@@ -6,7 +6,7 @@ The tests parse the source with `ast` and import nothing. Module names are writt
 import ast
 import re
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -344,6 +344,12 @@ def test_the_folders_have_no_import_cycle():
 
     assert "services.protocols.http" in graph["services.protocols.sqs"]
     assert find_cycle(graph) == []
+
+
+def test_no_folder_of_the_queue_service_has_more_than_20_modules():
+    sizes = Counter(modules()[module].parent for module in modules_in("services.queue"))
+
+    assert {folder: size for folder, size in sizes.items() if size > 20} == {}
 
 
 def component_of(module: str) -> list[str]:

@@ -18,8 +18,8 @@ import msgspec
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
-from mufakat_server.services.queue.replicated import commands, life_cycle, snapshots
-from mufakat_server.services.queue.replicated.capacity import Capacity, Wanted, quota
+from mufakat_server.services.queue.admission.capacity import Capacity, Wanted, quota
+from mufakat_server.services.queue.replicated import commands, life_cycle
 from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, MESSAGE_OVERHEAD_BYTES
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, ENDLESS_MS, Message
@@ -32,6 +32,7 @@ from mufakat_server.services.queue.replicated.results import (
 )
 from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.queue.storage import snapshots
 
 from .conversion import Conversion
 

@@ -8,7 +8,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from mufakat_server.services.base.api.answers import Answer, NotDone
 
-from .replicated.query_results import LimitName, MessageResult, StateName
+from .inspection.query_results import LimitName, MessageResult, StateName
 from .replicated.results import DeliveryResult, DequeueResult
 
 

@@ -16,6 +16,9 @@ from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.clock import Moment, since_1970_ms
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
 
+from .delivery.queue_sets import QueueSet, Source
+from .inspection.queries import STATES, Cursor, parse_cursor
+from .inspection.query_results import StateName
 from .replicated.commands import Ack, AckBatch, AckThen, Cancel, Enqueue, EnqueueBatch, Nack, Purge, Reject, rows_of
 from .replicated.limits import (
     BATCH_MAX,
@@ -30,9 +33,6 @@ from .replicated.limits import (
     WAIT_MS_MAX,
 )
 from .replicated.messages import DEAD, DELAYED, READY
-from .replicated.queries import STATES, Cursor, parse_cursor
-from .replicated.query_results import StateName
-from .replicated.queue_sets import QueueSet, Source
 
 QUEUE_DEFAULT = "default"
 

@@ -9,9 +9,9 @@ from mufakat_server.common.names import Name
 from mufakat_server.services.base.api.answers import Answer
 
 from .bodies import QUEUE_DEFAULT
-from .replicated.limiter import exception_of
+from .delivery.limiter import exception_of
+from .inspection.queries import held_for_s
 from .replicated.limits import LIST_MAX
-from .replicated.queries import held_for_s
 from .replicated.state import Queue
 
 

@@ -15,7 +15,7 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.ranking import Cursor, first_after, format_cursor, parse_cursor
 
 from .answers import ActivityPage, ActivityRow, Listed, QueueState, Totals
-from .replicated import queries
+from .inspection import queries
 from .replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
 from .replicated.machine import QueueMachine
 from .replicated.messages import ENDLESS_MS

@@ -56,7 +56,10 @@ from .answers import (
     peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
+from .delivery.queue_sets import Source
 from .exception_listing import Exceptions, ExceptionsQuery, exceptions_of
+from .inspection import queries
+from .inspection.query_results import PeekResult
 from .local.consuming import can_send, consume, count_deliveries, dequeue_of
 from .local.growth import check_declaration, fit_reason
 from .local.loading import unreadable_error
@@ -66,10 +69,8 @@ from .local.sending import send
 from .local.subscribing import DeliveryCommand, attach_delivery, subscribe, update_unacked
 from .ownership import messages_in
 from .replica import store_of
-from .replicated import commands, queries
+from .replicated import commands
 from .replicated.machine import QueueMachine
-from .replicated.query_results import PeekResult
-from .replicated.queue_sets import Source
 
 _ONE = {"msg_id": "17", "receipt": "4"}
 _DELIVERY = messages_in(lambda body: (body,))

@@ -9,6 +9,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, operations
+from .inspection import queries
 from .local.dates import report_dates
 from .local.disk_guard import DiskGuard
 from .local.history import QueueHistory
@@ -21,7 +22,6 @@ from .local.waiting import WaitLists
 from .moves import operations as moves
 from .moves.runner import carry_out_moves
 from .replica import QueueReplica, store_of
-from .replicated import queries
 from .replicated.machine import QueueMachine
 from .schedules import operations as schedules
 from .schedules.runner import run_schedules

@@ -6,7 +6,7 @@ import sys
 import time
 from pathlib import Path
 
-from mufakat_server.services.queue.replicated.dequeuing import Dequeuer
+from mufakat_server.services.queue.delivery.dequeuing import Dequeuer
 from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: A file beside the data directory. A line has +1 or -1, the entry's time in ms, `time.monotonic()`, queue and group.

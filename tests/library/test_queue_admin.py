@@ -8,7 +8,7 @@ import mufakat
 import mufakat.sync
 from mufakat_cli.queue import admin
 from mufakat_server.services.queue.moves import runner
-from mufakat_server.services.queue.replicated import sweeps
+from mufakat_server.services.queue.sweeps import steps
 from mufakat_server.services.queue.sweeps.commands import StartSweep
 from tests.library.queue_tools import simulated
 
@@ -26,7 +26,7 @@ def two_dead(node, key):
 @pytest.mark.long
 @simulated
 async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
-    monkeypatch.setattr(sweeps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
     queue, seen = mk.queue("jobs"), asyncio.Queue()
     await queue.send_many(range(200))
     purging = asyncio.create_task(queue.purge(progress=lambda *counts: seen.put_nowait(counts)))
@@ -42,7 +42,7 @@ async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
 @pytest.mark.parametrize("since", [StartSweep.SINCE, 1_000], ids=["upgraded", "not upgraded"])
 @simulated
 async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, monkeypatch, caplog, since):
-    monkeypatch.setattr(sweeps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
     monkeypatch.setattr(StartSweep, "SINCE", since)
     queue = mk.queue("jobs")
     await queue.send_many(range(5))

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from bench.costs.entries.case import Case, Group, Ready
 from mufakat_server.raft.requests.proposals import SHARING_MAX
 from mufakat_server.services.base.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
+from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
@@ -37,7 +38,6 @@ from mufakat_server.services.queue.replicated.commands import (
 from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX, QUEUES_PER_LIST_MAX
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
-from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
 
 #: Messages per queue. This exceeds the work limit of one entry, so a larger queue would cost no more.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from mufakat_server.services.queue.replicated.arrivals import FIFO
+from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Configure
 from mufakat_server.services.queue.replicated.state import Queue
 

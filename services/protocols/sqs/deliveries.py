@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from mufakat_server.services.base.api.answers import check
+from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import AckBatch, Cancel, Extend, Nack
 from mufakat_server.services.queue.replicated.results import DeliveryResult
 from mufakat_server.services.queue.replicated.state import Queue

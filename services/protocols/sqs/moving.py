@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 
 from mufakat_server.services.base.api.answers import check
+from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.bodies import message_id_of
 from mufakat_server.services.queue.moves.commands import CancelMove, Move
 from mufakat_server.services.queue.moves.state import FailureReason, MoveRecord
-from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.state import Queue
 
 from . import shapes

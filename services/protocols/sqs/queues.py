@@ -9,10 +9,10 @@ from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
+from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.local.growth import check_declaration
 from mufakat_server.services.queue.local.retention import configure_audited
 from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import ChangeDelay, Configure, Delete, Purge
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.replicated.state import Queue

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from mufakat_server.services.queue.replicated.arrivals import FIFO
+from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.replicated.state import Queue
 
 from .addresses import queue_of_arn

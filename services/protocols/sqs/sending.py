@@ -14,8 +14,8 @@ from typing import NamedTuple, TypedDict, cast
 import msgspec
 from msgspec.structs import replace
 
+from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.local.sending import send
-from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch, rows_of
 from mufakat_server.services.queue.replicated.limits import HEADERS_BYTES_MAX
 from mufakat_server.services.queue.replicated.results import EnqueueBatchResult

@@ -25,11 +25,11 @@ from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 
+from ..delivery.dequeuing import UNKNOWN_LIST, nothing_for
+from ..delivery.queue_sets import Source
 from ..replica import store_of
 from ..replicated.commands import Dequeue, DequeueFromSet, Nack, Pop, Take, source_of
-from ..replicated.dequeuing import UNKNOWN_LIST, nothing_for
 from ..replicated.machine import QueueMachine
-from ..replicated.queue_sets import Source
 from ..replicated.results import DeliveryResult, DequeueResult
 from .loading import PayloadLoader, unreadable_error
 from .parts import local_queues

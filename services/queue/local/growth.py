@@ -9,9 +9,9 @@ from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import Command
 
+from ..delivery.limiter import exception_bytes
 from ..replica import store_of
 from ..replicated.commands import Configure, ConfigureGroup, Nack, Reject
-from ..replicated.limiter import exception_bytes
 from ..replicated.limits import QUEUE_OVERHEAD_BYTES
 from ..replicated.machine import QueueMachine
 from ..replicated.state import labels_bytes, merged

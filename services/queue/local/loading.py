@@ -17,10 +17,10 @@ from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.payload_refs import Listed, PayloadRef, bytes_of
 from mufakat_server.services.base.api.errors import refused
 
+from ..delivery.queue_sets import QueueSet
+from ..inspection.query_results import MessageResult
 from ..replica import QueueReplica
 from ..replicated.limits import DELIVERY_BYTES_MAX
-from ..replicated.query_results import MessageResult
-from ..replicated.queue_sets import QueueSet
 from ..replicated.results import DeliveryResult
 
 #: Besides the messages that a request needs, it reads up to this many later messages and bytes of their queue.

@@ -17,9 +17,10 @@ from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
+from ..admission import dead_letters
+from ..admission.capacity import largest_queue, total_usage
+from ..inspection import queries
 from ..replica import QueueReplica, store_of
-from ..replicated import dead_letters, queries
-from ..replicated.capacity import largest_queue, total_usage
 from ..replicated.limits import ROOM_IDLE_MS
 from ..replicated.machine import QueueMachine
 from ..replicated.state import Queue

@@ -11,10 +11,10 @@ from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
+from ..admission import dead_letters
+from ..admission.arrivals import first_with
+from ..admission.capacity import exceeded_total
 from ..replica import store_of
-from ..replicated import dead_letters
-from ..replicated.arrivals import first_with
-from ..replicated.capacity import exceeded_total
 from ..replicated.commands import AckThen, ReportDisk, Send, messages_of
 from ..replicated.limits import NEARLY_EMPTY_DIVISOR, RESERVE_DIVISOR
 from ..replicated.machine import QueueMachine

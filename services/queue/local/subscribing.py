@@ -22,9 +22,9 @@ from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.base.api.call import Call
 
 from ..answers import Message, messages_of
+from ..delivery.queue_sets import Source
 from ..replicated.commands import Ack, AckBatch, AckThen, Extend, Nack, Reject, Take
 from ..replicated.machine import QueueMachine
-from ..replicated.queue_sets import Source
 from ..replicated.results import DeliveryResult
 from .consuming import ask, can_send, dequeue_of, wait_ready
 from .parts import local_queues

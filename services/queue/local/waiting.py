@@ -25,11 +25,11 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.idempotency import stored_topic
 from mufakat_server.services.base.replicated.replica import Replica
 
+from ..delivery.queue_sets import Source
+from ..inspection.queries import deliverable
 from ..replica import store_of
 from ..replicated.events import READY_TOPIC
 from ..replicated.machine import QueueMachine
-from ..replicated.queries import deliverable
-from ..replicated.queue_sets import Source
 from .sleepers import ListsByQueue, Waiter, WaitList
 
 #: Maximum number of waiting consumers per node, over all queues.

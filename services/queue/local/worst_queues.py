@@ -20,8 +20,8 @@ from mufakat_server.common.telemetry.metric_families import GaugeFamily
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
 from mufakat_server.common.yielding import in_slices
 
-from ..replicated import queries
-from ..replicated.query_results import LimitName
+from ..inspection import queries
+from ..inspection.query_results import LimitName
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 

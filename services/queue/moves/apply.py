@@ -18,8 +18,8 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE, SCOPE_SINCE
 
-from ..replicated import dead_letters
-from ..replicated.capacity import Capacity, quota
+from ..admission import dead_letters
+from ..admission.capacity import Capacity, quota
 from ..replicated.life_cycle import requeued_before
 from ..replicated.messages import NO_DETAILS, Details, Message
 from ..replicated.state import Lane, Queue

@@ -13,7 +13,7 @@ from mufakat_server.common.wire import Packed
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.subjects import numbered, public
 
-from .queue_sets import QueueSet, Source
+from ..delivery.queue_sets import QueueSet, Source
 from .results import (
     AckBatchResult,
     CancelResult,

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 
-from . import leftovers, life_cycle
+from ..sweeps import leftovers
+from . import life_cycle
 from .commands import ChangeDelay, Enqueue, ReachDate
 from .events import DATES_TOPIC
 from .limits import DUE_ALONE_MAX

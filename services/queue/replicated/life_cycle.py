@@ -15,8 +15,9 @@ from mufakat_server.services.base.replicated.versions import (
     UNANSWERED_SINCE,
 )
 
-from . import dead_letters, leftovers
-from .limiter import obstacle_of
+from ..admission import dead_letters
+from ..delivery.limiter import obstacle_of
+from ..sweeps import leftovers
 from .messages import (
     DEAD,
     DELAYED,

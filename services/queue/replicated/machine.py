@@ -28,17 +28,25 @@ from mufakat_server.services.base.replicated.versions import (
     PAYLOAD_FILES_SINCE,
 )
 
+from ..admission import dead_letters
+from ..admission.arrivals import NewMessages
+from ..admission.capacity import Capacity, report_disk, total_usage
+from ..delivery import limiting
+from ..delivery.dequeuing import Dequeuer, with_content, without_content
+from ..delivery.limiter import QUEUE
+from ..delivery.queue_sets import Source
+from ..delivery.turns import Turns
+from ..inspection import queries
 from ..moves.apply import cancel_move, move, move_on
 from ..moves.commands import CancelMove, Move, MoveOn
 from ..schedules.apply import fire, schedule, unschedule
 from ..schedules.commands import Fire, Schedule, Unschedule
+from ..storage import snapshots
+from ..storage.payloads import QueuePayloads
+from ..sweeps import steps
 from ..sweeps.apply import continue_sweep, start_sweep
 from ..sweeps.commands import ContinueSweep, StartSweep
-from . import commands, dead_letters, delays, expiry, life_cycle, limiting, queries, snapshots, sweeps
-from .arrivals import NewMessages
-from .capacity import Capacity, report_disk, total_usage
-from .dequeuing import Dequeuer, with_content, without_content
-from .limiter import QUEUE
+from . import commands, delays, expiry, life_cycle
 from .limits import (
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
@@ -51,8 +59,6 @@ from .limits import (
     SHARED_DELIVERIES_MAX,
 )
 from .messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message, new_message
-from .payloads import QueuePayloads
-from .queue_sets import Source
 from .results import (
     AckBatchResult,
     AckItemResult,
@@ -67,7 +73,6 @@ from .results import (
 )
 from .state import merged
 from .store import QueueStore
-from .turns import Turns
 
 SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
@@ -111,9 +116,9 @@ class QueueMachine:
                 commands.ConfigureGroup.handled_by(
                     lambda context, command: limiting.configure_group(store, capacity, context, command)
                 ),
-                commands.Redrive.handled_by(lambda context, command: sweeps.redrive(store, context, command)),
-                commands.Purge.handled_by(lambda context, command: sweeps.purge(store, context, command)),
-                commands.Delete.handled_by(lambda context, command: sweeps.delete(store, context, command)),
+                commands.Redrive.handled_by(lambda context, command: steps.redrive(store, context, command)),
+                commands.Purge.handled_by(lambda context, command: steps.purge(store, context, command)),
+                commands.Delete.handled_by(lambda context, command: steps.delete(store, context, command)),
                 commands.ChangeDelay.handled_by(
                     lambda context, command: delays.change_delay(store, context, command)
                 ),

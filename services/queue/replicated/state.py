@@ -20,10 +20,12 @@ from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, DISK_LIMIT_SINCE
 
+from ..admission.dedup import DedupIds
+from ..delivery.fifo import Fifo
+from ..delivery.message_groups import MessageGroups
+from ..delivery.scopes import Scopes
 from ..moves.scope import MoveScope
 from .commands import Configure
-from .dedup import DedupIds
-from .fifo import Fifo
 from .limits import (
     BACKOFF_MS,
     BACKOFF_MS_MAX,
@@ -40,10 +42,8 @@ from .limits import (
     RETRY_MS_MAX_DEFAULT,
     VISIBILITY_MS_DEFAULT,
 )
-from .message_groups import MessageGroups
 from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 from .results import Limit
-from .scopes import Scopes
 
 #: Maximum number of times that `pause_ms` multiplies the retry delay by `retry_factor`.
 GROWTHS_MAX = 1_000

@@ -26,17 +26,20 @@ from mufakat_server.services.base.replicated.versions import (
     USE_ORDER_SINCE,
 )
 
+from ..delivery.limiter import QUEUE, Limiter, allowance_of
+from ..delivery.offers import Offers
+from ..delivery.queue_sets import StoredLists
 from ..moves.state import Moves
 from ..schedules.state import Schedules
+from ..storage.message_table import MessageTable
+from ..storage.popped import PoppedPayloads
 from ..sweeps.scope import NO_SCOPE
 from ..sweeps.state import Sweeps
 from .commands import Enqueue
 from .deadlines import DeadlineCalendar
 from .events import READY_TOPIC
 from .idle import IdleQueues
-from .limiter import QUEUE, Limiter, allowance_of
 from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, LIMITS, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
-from .message_table import MessageTable
 from .messages import (
     DATED_MS,
     DEAD,
@@ -49,9 +52,6 @@ from .messages import (
     Message,
     new_message,
 )
-from .offers import Offers
-from .popped import PoppedPayloads
-from .queue_sets import StoredLists
 from .state import Queue, QueueSettings, labels_bytes
 
 

@@ -13,8 +13,8 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import SKIPPED_RUNS_SINCE
 
-from ..replicated.arrivals import details_of, first_with
-from ..replicated.capacity import Capacity, quota
+from ..admission.arrivals import details_of, first_with
+from ..admission.capacity import Capacity, quota
 from ..replicated.commands import Enqueue
 from ..replicated.messages import new_message
 from ..replicated.results import ErrorResult

@@ -11,11 +11,11 @@ from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import NO_NAMES, Operations, fields, get, post
 
 from .. import GROUP
+from ..inspection.queries import SCANNED_MAX
 from ..local.growth import DECLARED_BYTES_MAX
 from ..local.sending import shortage
 from ..replicated.limits import DELIVERY_BYTES_MAX
 from ..replicated.machine import QueueMachine
-from ..replicated.queries import SCANNED_MAX
 from . import bodies
 from .commands import Missed, Unschedule
 from .due_times import shown_moment

@@ -1,4 +1,4 @@
-"""Applies the commands that start and continue a sweep. The modules `sweeps` and `delays` implement the steps."""
+"""Applies the commands that start and continue a sweep. The modules `steps` and `delays` implement the steps."""
 
 from msgspec.structs import replace
 
@@ -6,13 +6,14 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 
-from ..replicated import delays, leftovers, sweeps
-from ..replicated.capacity import quota
+from ..admission.capacity import quota
+from ..replicated import delays
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
 from ..replicated.messages import DEAD
 from ..replicated.results import SweepResult
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
+from . import leftovers, steps
 from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after, step_of
 from .state import SWEEPS_MAX, SweepRecord
 
@@ -42,7 +43,7 @@ def continue_sweep(store: QueueStore, context: ApplyContext, command: ContinueSw
         return {"ok": True}
     step = sweep.next_step
     if sweep.has_scope and isinstance(step, Delete):
-        result = sweeps.drop_leftovers(store, context, step)
+        result = steps.drop_leftovers(store, context, step)
         # A deadline or another delete can also free a leftover, so the steps may add up to a different number.
         done = min(sweep.done + result["purged"], sweep.count) if result["more"] else sweep.count
     else:
@@ -62,13 +63,13 @@ def continue_sweep(store: QueueStore, context: ApplyContext, command: ContinueSw
 def _run_step(store: QueueStore, context: ApplyContext, step: SweepStep) -> SweepResult:
     match step:
         case Purge():
-            return sweeps.purge(store, context, step)
+            return steps.purge(store, context, step)
         case Redrive():
-            return sweeps.redrive(store, context, step)
+            return steps.redrive(store, context, step)
         case ChangeDelay():
             return delays.change_delay(store, context, step)
         case Delete():
-            result = sweeps.delete(store, context, step)
+            result = steps.delete(store, context, step)
             if step.queue not in store.queues:
                 _end_sweeps(store, step.queue)
             return result
@@ -76,7 +77,7 @@ def _run_step(store: QueueStore, context: ApplyContext, step: SweepStep) -> Swee
 
 def _delete_at_once(store: QueueStore, context: ApplyContext, step: Delete) -> SweepResult:
     """Deletes the queue in this entry. If messages remain, they become leftovers."""
-    result = sweeps.delete(store, context, Delete(step.queue, step.force))
+    result = steps.delete(store, context, Delete(step.queue, step.force))
     if not result["ok"]:
         return result
     if result["more"]:
@@ -93,7 +94,7 @@ def _end_sweeps(store: QueueStore, name: str) -> None:
 def _count(queue: Queue, step: SweepStep) -> int:
     match step:
         case Purge():
-            return sweeps.count_live(queue, frozenset(step.states)) + (len(queue.dead) if DEAD in step.states else 0)
+            return steps.count_live(queue, frozenset(step.states)) + (len(queue.dead) if DEAD in step.states else 0)
         case Redrive():
             return len(queue.dead)
         case ChangeDelay():

@@ -4,7 +4,7 @@ from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from tests.services.log import MachineLog
 

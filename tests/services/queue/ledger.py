@@ -10,8 +10,9 @@ from math import inf
 from typing import Any
 
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.moves.commands import Move, MoveOn
-from mufakat_server.services.queue.replicated import commands, queries
+from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY, Message
 from mufakat_server.services.queue.replicated.state import QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore

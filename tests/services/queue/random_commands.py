@@ -3,8 +3,8 @@
 import random
 from typing import Any
 
+from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from mufakat_server.services.queue.replicated.state import OPTIONAL
 
 QUEUES = ("orders.fifo", "mail", "ünïcode")

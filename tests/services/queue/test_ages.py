@@ -3,7 +3,7 @@
 import pytest
 
 from mufakat_server.services.protocols.sqs.attributes import new_queue
-from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.replicated.commands import (
     Configure,
     Dequeue,

@@ -7,8 +7,9 @@ import pytest
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.room import AMPLE, SetRoom
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, RaiseVersion
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import machine, queries
+from mufakat_server.services.queue.replicated import machine
 from mufakat_server.services.queue.replicated.commands import (
     AckThen,
     Configure,

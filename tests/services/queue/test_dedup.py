@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.queue.replicated import capacity
+from mufakat_server.services.queue.admission import capacity
 from mufakat_server.services.queue.replicated.commands import (
     Cancel,
     Configure,

@@ -5,8 +5,11 @@ import asyncio
 import pytest
 
 from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.queue.admission import capacity
+from mufakat_server.services.queue.delivery import limiting
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import capacity, limiting, machine, queries
+from mufakat_server.services.queue.replicated import machine
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Cancel,

@@ -5,10 +5,12 @@ from itertools import product
 
 import pytest
 
-from mufakat_server.services.queue.replicated import commands, limiting, queries
+from mufakat_server.services.queue.delivery import limiting
+from mufakat_server.services.queue.delivery.limiter import obstacle_of
+from mufakat_server.services.queue.delivery.queue_sets import QueueSet
+from mufakat_server.services.queue.inspection import queries
+from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.events import READY_TOPIC
-from mufakat_server.services.queue.replicated.limiter import obstacle_of
-from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.services.queue.driver import Driver
 from tests.services.queue.limits_model import LimitsModel
 from tests.tiers import seeds

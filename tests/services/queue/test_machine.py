@@ -113,7 +113,7 @@ class TestWorkPerEntry:
 
     def test_delivered_bytes_are_bounded(self, queue, monkeypatch):
         """The remaining messages stay ready. At least one message is always delivered."""
-        monkeypatch.setattr("mufakat_server.services.queue.replicated.dequeuing.DELIVERY_BYTES_MAX", 10)
+        monkeypatch.setattr("mufakat_server.services.queue.delivery.dequeuing.DELIVERY_BYTES_MAX", 10)
         for payload in (b"x" * 50, b"y" * 6, b"z" * 6, b"!" * 6):
             queue(Enqueue("q", payload))
 
@@ -207,8 +207,8 @@ class TestSweeps:
 
     @pytest.fixture(autouse=True)
     def few(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
-        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SCANNED_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr("mufakat_server.services.queue.sweeps.steps.SWEEP_PER_ENTRY_MAX", 2)
+        monkeypatch.setattr("mufakat_server.services.queue.sweeps.steps.SCANNED_PER_ENTRY_MAX", 3)
 
     def test_redrive_resumes_and_skips_newer_dead_letters(self, queue):
         dead_letter(queue, 3)

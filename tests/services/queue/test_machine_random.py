@@ -6,9 +6,12 @@ from collections import Counter
 from itertools import product
 
 from mufakat_server.common.structures import large_dict
-from mufakat_server.services.queue.replicated import commands, message_groups, queries, restoring
+from mufakat_server.services.queue.delivery import message_groups
+from mufakat_server.services.queue.inspection import queries
+from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.events import READY_TOPIC
 from mufakat_server.services.queue.replicated.messages import State
+from mufakat_server.services.queue.storage import restoring
 from tests.services.queue.driver import Driver
 from tests.services.queue.random_commands import FAILED, QUEUES, note_deliveries, random_command, random_set_dequeue
 from tests.services.queue.reference_model import ReferenceQueues

@@ -16,7 +16,8 @@ from mufakat_server.services.base.replicated.envelope import encode_command, fin
 from mufakat_server.services.base.replicated.key_archive import KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated import commands, message_table, snapshots
+from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.storage import message_table, snapshots
 from tests.services.log import Log, replayed
 
 STORED = Path(__file__).with_name("payload_refs.msgpack")

@@ -3,7 +3,7 @@
 import pytest
 
 from mufakat_server.common.structures.sorted_set import SortedSet
-from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, Nack
 
 COUNT = 3_000

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.queue.replicated import queue_sets
+from mufakat_server.services.queue.delivery import queue_sets
+from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.replicated.commands import DequeueFromSet
 from mufakat_server.services.queue.replicated.limits import QUEUES_PER_LIST_MAX
-from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.helpers import eventually
 from tests.services.queue.consumer import Consumer
 from tests.services.queue.server import queues

@@ -4,8 +4,8 @@ import pytest
 
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.replicated.message_table import MessageTable
 from mufakat_server.services.queue.replicated.messages import Message
+from mufakat_server.services.queue.storage.message_table import MessageTable
 
 
 def test_records_are_small(queue):

@@ -7,9 +7,9 @@ import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.local import requeuing
 from mufakat_server.services.queue.local.parts import local_queues
-from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import GiveBack
 from mufakat_server.services.server.web_app import STREAMS
 from tests.helpers import eventually

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import astuple
 
 from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import queries, sweeps
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Cancel,
@@ -22,6 +22,7 @@ from mufakat_server.services.queue.replicated.commands import (
 )
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.replicated.state import QueueCounters, QueueSettings
+from mufakat_server.services.queue.sweeps import steps
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
 from tests.services.queue.move_tools import put, ready
 
@@ -31,7 +32,7 @@ DELETE = Delete("q", force=True)
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
-    monkeypatch.setattr(sweeps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
 
 
 def start(queue, step):
@@ -118,7 +119,7 @@ def test_sweeps_of_a_recreated_queue_count_only_its_own_messages(queue):
 
 
 def test_delete_ends_with_its_last_leftover(queue, monkeypatch):
-    monkeypatch.setattr(sweeps, "SCANNED_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(steps, "SCANNED_PER_ENTRY_MAX", 2)
     put(queue, "q", b"1", b"2", b"3")
     put(queue, "other", *[b"kept"] * 9)
     start(queue, DELETE)

@@ -7,10 +7,9 @@ import pytest
 
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.queue.replicated import sweeps
 from mufakat_server.services.queue.replicated.commands import Configure, Purge
 from mufakat_server.services.queue.replicated.messages import READY
-from mufakat_server.services.queue.sweeps import apply, operations, runner, state
+from mufakat_server.services.queue.sweeps import apply, operations, runner, state, steps
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
 from tests.services.queue.move_tools import put, ready
 from tests.services.queue.server import Queues
@@ -21,7 +20,7 @@ PURGE = StartSweep("purge", ("q", (READY,)))
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
-    monkeypatch.setattr(sweeps, "SWEEP_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 2)
     monkeypatch.setattr(runner, "RETRY_PAUSE_S", 0)
 
 

@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from mufakat_server.services.queue.replicated import queue_sets, turns
+from mufakat_server.services.queue.delivery import queue_sets, turns
+from mufakat_server.services.queue.delivery.dequeuing import UNKNOWN_LIST
+from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.replicated.commands import Ack, Configure, Delete, Dequeue, DequeueFromSet, Enqueue
-from mufakat_server.services.queue.replicated.dequeuing import UNKNOWN_LIST
 from mufakat_server.services.queue.replicated.limits import EXPIRED_PER_ENTRY_MAX, FORGET_EVERY_MS, LIST_IDLE_MS
-from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.services.queue.driver import Driver
 from tests.services.queue.random_commands import note_deliveries, random_command, random_set, random_set_dequeue
 from tests.tiers import seeds

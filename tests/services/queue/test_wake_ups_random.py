@@ -7,9 +7,10 @@ from random import Random
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.base.replicated.limits import SetLimits
+from mufakat_server.services.queue.delivery.queue_sets import QueueSet
+from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.local.consuming import consume
 from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Cancel,
@@ -24,7 +25,6 @@ from mufakat_server.services.queue.replicated.commands import (
     Reject,
 )
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, READY
-from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from tests.services.calls import FakeCall
 from tests.services.queue.server import queues
 from tests.tiers import seeds

@@ -7,12 +7,13 @@ from unittest.mock import patch
 from msgspec.structs import astuple, replace
 
 from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, KNOWN
+from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands, sweeps
+from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
-from mufakat_server.services.queue.replicated.queue_sets import QueueSet
 from mufakat_server.services.queue.replicated.state import SQS_LABEL
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
+from mufakat_server.services.queue.sweeps import steps
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, SweepStep
 from tests.services.queue.driver import Driver
 from tests.services.queue.ledger import Ledger
@@ -54,7 +55,7 @@ class Workload:
             weights |= extra.get(feature, {})
         for queue in QUEUES:
             self._configure(queue)
-        with patch.object(sweeps, "SWEEP_PER_ENTRY_MAX", 1 if "sweeps" in self._features else STEPS):
+        with patch.object(steps, "SWEEP_PER_ENTRY_MAX", 1 if "sweeps" in self._features else STEPS):
             for action in self._rng.choices([*weights], [*weights.values()], k=STEPS):
                 action()
         self._drain()

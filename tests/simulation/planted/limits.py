@@ -2,12 +2,12 @@
 
 from tests.simulation.planted import Bug
 
-_QUEUE = "services.queue.replicated"
+_QUEUE = "services.queue"
 
 BUGS = (
     Bug(
         "batch_ignores_the_concurrency",
-        f"{_QUEUE}.limiter:allowance_of",
+        f"{_QUEUE}.delivery.limiter:allowance_of",
         "max(0, limit.concurrency - len(queue.in_flight))",
         "limit.concurrency",
         group="queue",
@@ -15,7 +15,7 @@ BUGS = (
     ),
     Bug(
         "group_rate_counts_nothing",
-        f"{_QUEUE}.dequeuing:Dequeuer._count_for_limits",
+        f"{_QUEUE}.delivery.dequeuing:Dequeuer._count_for_limits",
         "store.limiter.count_delivery(queue, group, store.time_ms)",
         "pass",
         group="queue",
@@ -23,7 +23,7 @@ BUGS = (
     ),
     Bug(
         "closed_group_delivers_its_active_message",
-        f"{_QUEUE}.life_cycle:take",
+        f"{_QUEUE}.replicated.life_cycle:take",
         "elif queue.scopes is None or not message.group:",
         "elif True:",
         group="queue",
@@ -31,7 +31,7 @@ BUGS = (
     ),
     Bug(
         "free_place_wakes_nobody",
-        f"{_QUEUE}.store:QueueStore._end_delivery",
+        f"{_QUEUE}.replicated.store:QueueStore._end_delivery",
         "queue.settings.concurrency or ",
         "",
         group="queue",
@@ -39,7 +39,7 @@ BUGS = (
     ),
     Bug(
         "rate_has_no_timer",
-        f"{_QUEUE}.limiting:next_due_ms",
+        f"{_QUEUE}.delivery.limiting:next_due_ms",
         "None if first is None else first.due_ms",
         "None",
         group="queue",
@@ -47,7 +47,7 @@ BUGS = (
     ),
     Bug(
         "higher_group_limit_opens_no_group",
-        f"{_QUEUE}.limiting:on_new_settings",
+        f"{_QUEUE}.delivery.limiting:on_new_settings",
         "if settings.group_limits != before.group_limits:",
         "if settings.group_limits != before.group_limits and queue.scopes is None:",
         group="queue",

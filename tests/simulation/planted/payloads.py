@@ -8,7 +8,7 @@ from tests.simulation.harness.plan import PAYLOADS
 from tests.simulation.planted import Bug
 
 _RECEIVING = "raft.snapshots.transfer:SnapshotReceiving"
-_TABLE = "services.queue.replicated.message_table:MessageTable"
+_TABLE = "services.queue.storage.message_table:MessageTable"
 
 
 def found_by_reference(core, applier, wanted: Sequence[Listed]) -> list[Payload]:

@@ -6,7 +6,7 @@ _MACHINE = "services.queue.replicated.machine:QueueMachine"
 _STORE = "services.queue.replicated.store:QueueStore"
 _LIFE_CYCLE = "services.queue.replicated.life_cycle"
 _NEW_MESSAGE = "services.queue.replicated.messages:new_message"
-_GROUPS = "services.queue.replicated.message_groups"
+_GROUPS = "services.queue.delivery.message_groups"
 _CONSUMING = "services.queue.local.consuming"
 _WAITING = "services.queue.local.waiting"
 
@@ -147,7 +147,7 @@ BUGS = (
     ),
     Bug(
         "restored_queue_forgets_ids",
-        "services.queue.replicated.snapshots:read_into",
+        "services.queue.storage.snapshots:read_into",
         "                store.queues[name].ids.window.hashed.restore(offset, chunk)\n",
         "                pass\n",
         group="queue",
@@ -211,7 +211,7 @@ BUGS = (
     ),
     Bug(
         "first_queue_starves_the_others",
-        "services.queue.replicated.dequeuing:Dequeuer._take_turn",
+        "services.queue.delivery.dequeuing:Dequeuer._take_turn",
         "queue.turn = store.last_turn = store.last_turn + 1",
         "pass",
         group="queue",

@@ -52,7 +52,7 @@ async def test_concurrent_request_does_not_recreate_a_deleted_queue(sqs: Sqs) ->
 
 async def test_queue_is_deleted_despite_a_concurrent_send(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
     """Deleting a large queue takes several entries, and messages can arrive between them."""
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr("mufakat_server.services.queue.sweeps.steps.SWEEP_PER_ENTRY_MAX", 1)
     url = await sqs.queue()
     for _ in range(3):
         await sqs.send_message(QueueUrl=url, MessageBody="1")
@@ -73,7 +73,7 @@ async def test_queue_is_deleted_despite_a_concurrent_send(sqs: Sqs, monkeypatch:
 async def test_delete_of_log_version_9_removes_a_message_that_is_moved_in(
     monkeypatch: pytest.MonkeyPatch, last_version: int
 ) -> None:
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr("mufakat_server.services.queue.sweeps.steps.SWEEP_PER_ENTRY_MAX", 1)
     async with queues() as served:
         node, sqs = served.node, Sqs(served.client.port, served.node, served.host)
         node.log.apply(RaiseVersion(9))
@@ -97,7 +97,7 @@ async def test_delete_of_log_version_9_removes_a_message_that_is_moved_in(
 
 
 async def test_queue_that_is_created_during_a_delete_survives(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr("mufakat_server.services.queue.sweeps.steps.SWEEP_PER_ENTRY_MAX", 1)
     url = await sqs.queue()
     for _ in range(3):
         await sqs.send_message(QueueUrl=url, MessageBody="1")

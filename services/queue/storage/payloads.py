@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.payload_refs import Listed, Payload, PayloadRef, page_of, ref_of
 
+from ..replicated.store import QueueStore
 from .message_table import MessageTable
-from .store import QueueStore
 
 
 class QueuePayloads:

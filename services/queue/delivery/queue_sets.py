@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from mufakat_server.common.wire import pack_large
 from mufakat_server.services.base.replicated.limits import text_bytes
 
-from .limits import LIST_IDLE_MS, LIST_OVERHEAD_BYTES, LISTED_NAME_OVERHEAD_BYTES, LISTS_BYTES_MAX
+from ..replicated.limits import LIST_IDLE_MS, LIST_OVERHEAD_BYTES, LISTED_NAME_OVERHEAD_BYTES, LISTS_BYTES_MAX
 
 
 class QueueSet(NamedTuple):

@@ -24,13 +24,11 @@ from mufakat_server.services.base.replicated.versions import (
     MAKING_ROOM_SINCE,
 )
 
-from . import dead_letters
-from .commands import ReportDisk
-from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
-from .events import DISK_TOPIC
-from .expiry import choose_idle
-from .limiter import exception_bytes
-from .limits import (
+from ..delivery.limiter import exception_bytes
+from ..replicated.commands import ReportDisk
+from ..replicated.events import DISK_TOPIC
+from ..replicated.expiry import choose_idle
+from ..replicated.limits import (
     BYTES_DEFAULT,
     EXCEPTION_BYTES_MAX,
     LABEL_BYTES_MAX,
@@ -46,9 +44,11 @@ from .limits import (
     SQS_IN_FLIGHT_DEFAULT,
     TEXT_IDS_BYTES_MAX,
 )
-from .results import ErrorResult, Limit
-from .state import Labels, Queue, labels_bytes
-from .store import QueueStore
+from ..replicated.results import ErrorResult, Limit
+from ..replicated.state import Labels, Queue, labels_bytes
+from ..replicated.store import QueueStore
+from . import dead_letters
+from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
 
 #: `{queue name: (added messages, added bytes without their overhead)}`. The numbers may be negative.
 Wanted = Mapping[str, tuple[int, int]]

@@ -42,14 +42,14 @@ from mufakat_server.raft.payload_refs import PayloadRef, ref_of
 from mufakat_server.services.base.replicated.chunks import PackedRecord, Record
 from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
 
+from ..delivery.fifo import FrozenFifo
 from ..moves.scope import MoveScope
-from .fifo import FrozenFifo
-from .limits import FORGET_EVERY_MS, LARGE_PAYLOAD_BYTES
+from ..replicated.limits import FORGET_EVERY_MS, LARGE_PAYLOAD_BYTES
+from ..replicated.messages import NO_DETAILS, Details, Message
+from ..replicated.state import Queue, QueueCounters, QueueSettings
+from ..replicated.store import QueueStore
 from .message_table import Encoded, MessageTable
-from .messages import NO_DETAILS, Details, Message
 from .restoring import PAYLOAD, Restorer
-from .state import Queue, QueueCounters, QueueSettings
-from .store import QueueStore
 
 #: Maximum number of messages and payload bytes per record, so that building a record takes less than a millisecond.
 MESSAGES_PER_RECORD = 256

@@ -11,12 +11,12 @@ from itertools import groupby
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import FIFO_SINCE
 
+from ..replicated.commands import Enqueue
+from ..replicated.limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
+from ..replicated.messages import Details, new_message
+from ..replicated.results import EnqueueBatchResult, ErrorResult
+from ..replicated.store import QueueStore
 from .capacity import Capacity
-from .commands import Enqueue
-from .limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
-from .messages import Details, new_message
-from .results import EnqueueBatchResult, ErrorResult
-from .store import QueueStore
 
 #: Name suffix of a FIFO queue. From log version `FIFO_SINCE` on, a delayed message in such a queue blocks the later
 #: messages of its message group.

@@ -9,7 +9,7 @@ from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.compact_table import CompactTable
 from mufakat_server.services.base.replicated.limits import text_bytes
 
-from .limits import DEDUP_ID_OVERHEAD_BYTES
+from ..replicated.limits import DEDUP_ID_OVERHEAD_BYTES
 
 #: The value of a hashed id is the id of its message, as a big-endian integer of this size.
 MESSAGE_ID_BYTES = 8

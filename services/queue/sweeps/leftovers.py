@@ -4,9 +4,9 @@ A leftover still counts towards the bytes of the Raft group, and keeps its deadl
 would take one visit per message. It is in no `Queue`, and does not count as a dead letter.
 """
 
-from .messages import DATED_MS, Message
-from .state import Queue
-from .store import QueueStore
+from ..replicated.messages import DATED_MS, Message
+from ..replicated.state import Queue
+from ..replicated.store import QueueStore
 
 
 def abandon(store: QueueStore, queue: Queue) -> None:

@@ -10,9 +10,9 @@ from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.key_archive import CLEANED_MAX, CLEANUP_DELAY_MS, KEEP_MS
 
-from .limits import MESSAGE_OVERHEAD_BYTES
+from ..replicated.limits import MESSAGE_OVERHEAD_BYTES
+from ..replicated.messages import Message, new_message
 from .message_table import MessageTable
-from .messages import Message, new_message
 
 #: The group limits for stored responses. Their sum also limits this table.
 _LIMITS = ("idempotency_bytes_max", "idempotency_archive_bytes_max")

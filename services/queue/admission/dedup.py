@@ -17,8 +17,8 @@ from itertools import islice
 from mufakat_server.common.structures.large_dict import TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
 
+from ..replicated.limits import DEDUP_HOLDERS_CHECKED_MAX
 from .dedup_windows import DedupWindow
-from .limits import DEDUP_HOLDERS_CHECKED_MAX
 
 
 class DedupIds:

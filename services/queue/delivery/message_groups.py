@@ -20,7 +20,7 @@ from msgspec import Struct
 from mufakat_server.common.structures.large_dict import NumberDict, TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
 
-from .messages import DELAYED, IN_FLIGHT, READY, Message
+from ..replicated.messages import DELAYED, IN_FLIGHT, READY, Message
 
 #: Maximum number of waiting positions in a tuple. Each change copies the tuple, so larger groups use a sorted set.
 TUPLE_MAX = 64

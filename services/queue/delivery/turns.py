@@ -16,9 +16,9 @@ from heapq import heappop, heappush, heapreplace
 
 from mufakat_server.common.structures.prefix_table import PrefixTable
 
+from ..replicated.state import Queue
+from ..replicated.store import QueueStore
 from .queue_sets import QueueSet
-from .state import Queue
-from .store import QueueStore
 
 #: Maximum total size of the lines, in names. It exceeds the lists of the consumers of three nodes. A name takes up to
 #: 300 bytes, and an empty line as much as four names.

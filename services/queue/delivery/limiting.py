@@ -7,16 +7,16 @@ from msgspec.structs import replace
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 
+from ..admission.capacity import Capacity
+from ..replicated.commands import ConfigureGroup, Nack, Reject
+from ..replicated.limits import RECHECKED_PER_ENTRY_MAX
+from ..replicated.messages import Message
+from ..replicated.results import ErrorResult
+from ..replicated.state import Queue, QueueSettings
+from ..replicated.store import QueueStore
 from .buckets import BucketTimers
-from .capacity import Capacity
-from .commands import ConfigureGroup, Nack, Reject
 from .limiter import QUEUE, bucket_of, exception_of
-from .limits import RECHECKED_PER_ENTRY_MAX
-from .messages import Message
-from .results import ErrorResult
 from .scopes import NO_EXCEPTION
-from .state import Queue, QueueSettings
-from .store import QueueStore
 
 #: Scanning this many messages counts as one unit of work.
 SCANNED_PER_WORK = 8

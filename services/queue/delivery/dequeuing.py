@@ -15,16 +15,16 @@ from collections import deque
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, RUNNING_SINCE
 
-from . import life_cycle
-from .capacity import Capacity, too_many_in_flight
-from .commands import Dequeue, DequeueFromSet, Pop, Receive, Take
+from ..admission.capacity import Capacity, too_many_in_flight
+from ..replicated import life_cycle
+from ..replicated.commands import Dequeue, DequeueFromSet, Pop, Receive, Take
+from ..replicated.limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
+from ..replicated.messages import IN_FLIGHT, SUSPECT_UNANSWERED, Consumer, Message
+from ..replicated.results import DeliveryResult, DequeueResult
+from ..replicated.state import Queue
+from ..replicated.store import QueueStore
 from .limiter import QUEUE, allowance_of, limit_of, obstacle_of
-from .limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
-from .messages import IN_FLIGHT, SUSPECT_UNANSWERED, Consumer, Message
 from .queue_sets import QueueSet
-from .results import DeliveryResult, DequeueResult
-from .state import Queue
-from .store import QueueStore
 from .turns import Turns
 
 #: The reason in the result of a `DequeueFromSet` that has only the id of a list that is not stored.

@@ -13,13 +13,13 @@ from typing import Any
 
 import msgspec
 
+from ..delivery.fifo import Fifo
+from ..replicated.limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
+from ..replicated.messages import NOT_ARRIVED, READY, Details, Failure, Message
+from ..replicated.state import Queue
+from ..replicated.store import QueueStore
+from ..sweeps import leftovers
 from ..sweeps.scope import NO_SCOPE
-from . import leftovers
-from .fifo import Fifo
-from .limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
-from .messages import NOT_ARRIVED, READY, Details, Failure, Message
-from .state import Queue
-from .store import QueueStore
 
 #: A snapshot stores a message as a list, its *row*: the id, then these fields. The last two may be missing.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)

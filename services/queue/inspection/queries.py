@@ -19,12 +19,14 @@ from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, KNOWN
 
-from .capacity import unset_max_bytes
-from .commands import Configure
-from .dead_letters import fullest
-from .limiter import QUEUE, Obstacle, bucket_of, limit_of, obstacle_of
-from .limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
-from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
+from ..admission.capacity import unset_max_bytes
+from ..admission.dead_letters import fullest
+from ..delivery.limiter import QUEUE, Obstacle, bucket_of, limit_of, obstacle_of
+from ..replicated.commands import Configure
+from ..replicated.limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
+from ..replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
+from ..replicated.state import Queue, QueueSettings, iter_sorted
+from ..replicated.store import QueueStore
 from .query_results import (
     DescribeResult,
     FindResult,
@@ -35,8 +37,6 @@ from .query_results import (
     SettingsResult,
     StateName,
 )
-from .state import Queue, QueueSettings, iter_sorted
-from .store import QueueStore
 
 #: Maximum number of message ids or schedules that one page scans. This includes the ids of removed messages.
 SCANNED_MAX = 10_000

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from mufakat_server.services.base.replicated.chunks import PackedRecord
 
-from .messages import Message
+from ..replicated.messages import Message
 
 #: A segment holds 1,024 consecutive ids. Copying it takes about 10 us.
 SEGMENT_BITS = 10

@@ -22,10 +22,10 @@ from msgspec.structs import astuple, replace
 
 from mufakat_server.services.base.replicated.limits import text_bytes
 
+from ..replicated.limits import BUCKET_CHECK_MS, BUCKET_OVERHEAD_BYTES, EXCEPTION_OVERHEAD_BYTES
+from ..replicated.state import Queue
 from .buckets import TOKEN, UNLIMITED, Bucket, BucketTimers, DeliveryLimit
-from .limits import BUCKET_CHECK_MS, BUCKET_OVERHEAD_BYTES, EXCEPTION_OVERHEAD_BYTES
 from .scopes import NO_EXCEPTION, GroupException, Scopes
-from .state import Queue
 
 #: What closes a scope.
 Obstacle = Literal["paused", "hold", "concurrency", "per_second"]

@@ -2,8 +2,8 @@
 
 Each log entry does one step. If its result has `"more": True`, the caller runs the command again, with the
 `after_id` and `before_id` of that result. These bound the message ids that remain to be scanned. The first step sets
-`before_id` to the next unused id, so messages that are enqueued later are not affected. The package
-`services.queue.sweeps` runs the steps to their end, and its module `scope` protects older messages that arrive later.
+`before_id` to the next unused id, so messages that are enqueued later are not affected. The module
+`runner` runs the steps to their end, and the module `scope` protects older messages that arrive later.
 """
 
 from itertools import islice, takewhile
@@ -13,14 +13,15 @@ import msgspec
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import AGES_SINCE, BOUNDED_SINCE, LIMITED_REDRIVE_SINCE
 
-from ..sweeps.scope import NO_SCOPE
-from . import leftovers, limiting
-from .commands import Delete, Purge, Redrive
-from .limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
-from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
-from .results import SweepResult
-from .state import Queue, QueueCounters, QueueSettings
-from .store import QueueStore
+from ..delivery import limiting
+from ..replicated.commands import Delete, Purge, Redrive
+from ..replicated.limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
+from ..replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from ..replicated.results import SweepResult
+from ..replicated.state import Queue, QueueCounters, QueueSettings
+from ..replicated.store import QueueStore
+from . import leftovers
+from .scope import NO_SCOPE
 
 #: Scanning this many messages counts as one unit of work. After enough units, the node lets other tasks run.
 SCANNED_PER_WORK = 8

@@ -13,9 +13,9 @@ from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
 
-from .limits import CONVERTED_DEAD_BYTES_MIN
-from .state import Queue
-from .store import QueueStore
+from ..replicated.limits import CONVERTED_DEAD_BYTES_MIN
+from ..replicated.state import Queue
+from ..replicated.store import QueueStore
 
 
 class Usage(NamedTuple):

@@ -1,0 +1,1 @@
+"""Decides whether a queue accepts a new message: capacity limits and deduplication."""

@@ -1,0 +1,1 @@
+"""Decides which message is delivered next, and when."""
