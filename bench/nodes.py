@@ -75,7 +75,7 @@ class Nodes:
             "MUFAKAT_DATA_DIR": str(self.home / id),
             "MUFAKAT_LISTEN_HOST": host,
             "MUFAKAT_PEER_LISTEN_HOST": host,
-            # The host may be in a private network namespace. With the underscore, older releases start too.
+            # The host may be in a private network namespace. With the underscore, the previous release starts too.
             "_MUFAKAT_ALLOW_ANONYMOUS": "true",
             **self._environ,
         }

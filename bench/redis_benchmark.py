@@ -41,7 +41,7 @@ CLIENTS = 50
 KEYS = 1000
 #: Commands in the calibration run, which estimates how many commands fit in the measurement time.
 FEW_COMMANDS = 2_000
-#: Limit per measurement, because each `APPEND` adds one byte and older releases allow values of 1 MiB.
+#: Limit per measurement, so that the value that each `APPEND` extends by one byte stays below 1 MiB.
 COMMANDS_MAX = 1_000_000
 #: Lua script that increments a counter.
 COUNT = "redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 0) + 1)"

@@ -12,9 +12,10 @@ Error messages never include a value, which may be secret.
 """
 
 import re
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from mufakat_cli.text import decode_text
 
 _ASSIGNMENT = re.compile(r"\s*(?:export\s+)?([A-Za-z_][A-Za-z0-9_]*)\s*=(.*)")
 #: A single-quoted, double-quoted or unquoted value.
@@ -68,6 +69,4 @@ def read_env_file(path: Path) -> EnvFile:
 
 def decoded_lines(data: bytes) -> list[str]:
     """Decodes a text file. Invalid bytes become NUL characters, which the caller rejects as unprintable."""
-    # Notepad begins a file with a byte order mark, and PowerShell 5.1 writes UTF-16.
-    encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
-    return re.split(r"\r\n?|\n", data.decode(encoding, "replace").replace("\ufffd", "\0"))
+    return re.split(r"\r\n?|\n", decode_text(data, "replace").replace("\ufffd", "\0"))

@@ -51,8 +51,8 @@ def settings_to_serve(
 ) -> tuple[Settings, list[str]]:
     """Returns the settings and the warnings about them. Raises UsageError if the node must not start.
 
-    With `is_check`, a memory limit into which no node fits is an error too. A node only warns about it, because
-    release 0.3.0 started with such a limit.
+    With `is_check`, a memory limit into which no node fits is an error too. A node only warns about it, so that
+    it can still vote and serve its data.
     """
     file = EnvFile() if path is None else take_env_file(path)
     by_flag = {VARIABLE_PREFIX + name.upper() for name, value in flags.items() if value is not None}

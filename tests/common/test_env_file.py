@@ -20,7 +20,7 @@ def read(folder: Path, text: str, encoding: str = "utf-8") -> dict[str, str]:
 
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
 def test_encoding_and_line_endings_do_not_change_values(tmp_path: Path, encoding: str, line_end: str) -> None:
     """A byte order mark must not hide the first variable, and no value may end in a carriage return."""
     assert read(tmp_path, LINES.replace("\n", line_end), encoding) == MEANT
@@ -68,7 +68,6 @@ def test_an_ambiguous_line_is_rejected_without_showing_it(tmp_path: Path, line: 
     ("text", "encoding", "problem"),
     [
         (LINES, "latin-1", "line 2 .* not saved as UTF-8"),
-        (LINES, "utf-16-le", "line 1 .* not saved as UTF-8"),
         ("X=a\u200bb", "utf-8", "line 1 has an invisible character"),
         ("X=a\ufffd", "utf-16", "line 1 has an invisible character, or the file is not saved"),
         ("# nothing", "utf-8", "no setting"),

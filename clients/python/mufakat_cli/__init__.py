@@ -10,7 +10,7 @@
     guard/                    a helper process that stops the program of `lock run` when the lock ends
     live                      views that refresh, and `--watch`
     output                    prints tables, values and JSON, and escapes control characters
-    values                    parses durations, commands and values
+    values, text              parse durations, commands and values, and decode files
     advice                    rewrites suggested commands for make and Compose
     errors                    errors and their exit codes
 

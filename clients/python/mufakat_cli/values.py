@@ -8,11 +8,13 @@ written, so numbers keep all their digits. With `--raw`, the input is stored as 
 import os
 import re
 import sys
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from contextlib import suppress
 from math import inf, isfinite, nan
 from typing import IO, TYPE_CHECKING, Any
 
 import click
+
+from .text import decode_text
 
 if TYPE_CHECKING:
     from msgspec import Raw
@@ -257,12 +259,8 @@ def _limited(file: IO[bytes], name: str, bytes_max: int, advice: str) -> bytes:
 
 def _text_of(data: bytes, name: str) -> str:
     """Returns the text of a file. Removes one trailing newline, similar to $(...) in a shell."""
-    # PowerShell 5.1 writes UTF-16 with `>`, and adds a byte order mark to UTF-8.
-    encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
-    try:
-        text = data.decode(encoding)
-        if "\0" in text[:2]:
-            raise ValueError("UTF-16 without a byte order mark, or UTF-32")
-    except ValueError:
-        raise click.BadParameter(f"{name} is not valid UTF-8. For one value of bytes, use --raw.") from None
-    return text.removesuffix("\n").removesuffix("\r")
+    # Binary data that begins with a zero would pass for UTF-16, and be stored as other bytes.
+    if b"\0" not in data[:2]:
+        with suppress(UnicodeDecodeError):
+            return decode_text(data).removesuffix("\n").removesuffix("\r")
+    raise click.BadParameter(f"{name} is not valid UTF-8. For one value of bytes, use --raw.")

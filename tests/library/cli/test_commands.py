@@ -447,9 +447,9 @@ def test_text_option_keeps_json_like_values_as_strings(cli, key, tmp_path):
     assert ["7", "007"] == [each["payload"] for each in told["messages"]]
 
 
-@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
 def test_file_with_an_undetectable_encoding_is_rejected(cli, key, tmp_path, encoding):
-    """Decoding it as UTF-8 would give text with a NUL next to each letter."""
+    """Without a byte order mark, the file looks like binary data."""
     file = tmp_path / "value"
     file.write_text('{"limit": 5}', encoding)
 
@@ -458,7 +458,7 @@ def test_file_with_an_undetectable_encoding_is_rejected(cli, key, tmp_path, enco
     assert (2, True) == (refused.exit_code, "is not valid UTF-8" in refused.stderr)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
 def test_input_with_a_byte_order_mark_is_decoded(cli, key, encoding):
     """PowerShell writes a byte order mark, which is not part of the value."""
     printed(cli("cache", "put", key, "-", stdin='{"name": "Zoë"}\r\n'.encode(encoding)))

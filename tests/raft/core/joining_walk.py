@@ -6,11 +6,8 @@ removes the node and adds it again if the id was already bound.
 
 After every step, each term has at most one leader and no committed entry has changed. At the end, all nodes must
 rejoin and agree. `planted` switches off one rule, to show that the walk detects the bug.
-
-    python -m tests.raft.core.joining_walk SEEDS ["planted bug"]
 """
 
-import sys
 from contextlib import suppress
 from random import Random
 
@@ -223,9 +220,3 @@ class Walk:
                 self.committed.append(entry)
             elif self.committed[index - 1] != entry:
                 raise Broken(f"{node.id} committed {entry}, and {self.committed[index - 1]} was committed before")
-
-
-if __name__ == "__main__":
-    for number in range(1, int(sys.argv[1]) + 1):
-        print(f"seed {number}")
-        Walk(number, *sys.argv[2:]).run()

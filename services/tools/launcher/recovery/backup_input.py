@@ -1,6 +1,5 @@
 """Opens the FILE argument of `restore` and `verify-backup`, and recognizes backups that a program has changed."""
 
-import codecs
 import gzip
 import shutil
 import sys
@@ -10,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from mufakat_cli.text import decode_text
 from mufakat_server.raft.storage.record import BACKUP_MAGIC
 
 from ..errors import ClusterError, UsageError, reason
@@ -91,10 +91,8 @@ def explain_damage(file: Path) -> str | None:
 
 def _as_text(sample: bytes) -> bytes:
     """Returns the sample in UTF-8 without a byte order mark. The result is empty for binary data."""
-    encoding = "utf-16" if sample.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
     try:
-        # The sample may end within a character.
-        return codecs.getincrementaldecoder(encoding)().decode(sample).encode()
+        return decode_text(sample, is_complete=False).encode()
     except UnicodeError:
         return b""
 
