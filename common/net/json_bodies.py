@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from math import isfinite
 from typing import Any, TypeVar
-from urllib.parse import unquote_plus
+from urllib.parse import parse_qsl
 
 import msgspec
 from aiohttp import hdrs, web
@@ -208,20 +208,11 @@ def check_content_type(content_type: str | None) -> None:
 
 def _query_pairs(query: str) -> list[tuple[str, str]]:
     """Returns the decoded (name, value) pairs of a non-empty query string."""
-    parts = query.split("&", QUERY_PARAMETERS_MAX)
-    if len(parts) > QUERY_PARAMETERS_MAX:
+    if query.count("&") >= QUERY_PARAMETERS_MAX:
         raise bad_request(f"The query has over {QUERY_PARAMETERS_MAX} parameters; give fewer.")
-    pairs = []
     try:
-        if not query.isascii():
-            # Encode only to validate. Invalid UTF-8 bytes arrive as lone surrogates, which raise an error here.
-            query.encode()
-        for part in parts:
-            name, _, value = part.partition("=")
-            if "%" in part or "+" in part:
-                name, value = unquote_plus(name, errors="strict"), unquote_plus(value, errors="strict")
-            if part:
-                pairs.append((name, value))
+        # Encode only to validate. Invalid UTF-8 bytes arrive as lone surrogates, which raise an error here.
+        query.encode()
+        return parse_qsl(query, keep_blank_values=True, errors="strict")
     except UnicodeError as error:
         raise bad_request("The query is not valid UTF-8; encode it as UTF-8 before %-escaping it.") from error
-    return pairs

@@ -6,6 +6,7 @@ malformed line, which may be a header with a secret.
 """
 
 import difflib
+import json
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -117,7 +118,7 @@ def _encoding(text: bytes) -> str:
     """Returns a hint if `text` looks compressed or encoded as UTF-16 or UTF-32, and otherwise an empty string."""
     if text.startswith(_COMPRESSED):
         return "it is compressed; send it uncompressed"
-    if text.startswith((b"\xff\xfe", b"\xfe\xff")) or b"\x00" in text[:4]:
+    if not json.detect_encoding(text).startswith("utf-8"):
         return "it is encoded as UTF-16 or UTF-32; send UTF-8"
     return ""
 
