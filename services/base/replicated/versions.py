@@ -21,7 +21,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 20
+KNOWN = 21
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -162,6 +162,8 @@ MIXED_SLOTS_SINCE = 20
 #: All groups: `SetRoom.short_node` and `SetRoom.absent`. All members send reports of their space, and none proposes
 #: `ReportDisk` for its disk.
 REPORTS_SINCE = 20
+
+# Version 21.
 
 
 class UnknownCommand(ValueError):
