@@ -15,7 +15,9 @@ delivery is undone, and the message is delayed so that it does not block its que
 """
 
 import asyncio
+from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, TypedDict
 
 from msgspec.structs import replace
@@ -31,6 +33,7 @@ from ..replica import store_of
 from ..replicated.commands import Dequeue, DequeueFromSet, Nack, Pop, Take, source_of
 from ..replicated.machine import QueueMachine
 from ..replicated.results import DeliveryResult, DequeueResult
+from .connections import ConsumerConnection, connection_of
 from .loading import PayloadLoader, unreadable_error
 from .parts import local_queues
 from .sleepers import Waiter
@@ -83,9 +86,12 @@ async def consume(call: Call[QueueMachine], command: Take, wait_s: float) -> Deq
         while "waiting" in result:
             if "reason" in result:
                 await asyncio.sleep(min(RECHECK_S, give_up - now()))
-            if not await wait_ready(call, waiter, give_up):
+            connection = connection_of(call) if call.stays_connected else None
+            if not await wait_ready(call, waiter, give_up, connection):
                 break
             result = await take(call, command)
+            if connection is not None and connection.polled.has_space:
+                connection.polled.add(receipts_of(result.get("messages", [])))
         return result
 
 
@@ -132,13 +138,21 @@ async def _find_nothing(call: Call[QueueMachine], command: Take) -> DequeueResul
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
 
-async def wait_ready(call: Call[QueueMachine], waiter: Waiter, give_up: float) -> bool:
+async def wait_ready(
+    call: Call[QueueMachine], waiter: Waiter, give_up: float, connection: ConsumerConnection | None
+) -> bool:
     """Waits until a dequeue may have a result. Returns False if the time is over or the client has disconnected."""
     wait_lists = local_queues(call.context).wait_lists
     while (left_s := give_up - asyncio.get_running_loop().time()) > 0:
         is_ready = await wait_lists.wait(waiter, left_s)
         if call.is_disconnected():
             return False
+        # Without a ready message, the dequeue only reports a failure of this node, which must not wait.
+        if connection is not None and connection.is_silent() and wait_lists.has_ready(waiter.wait_list.source):
+            with wait_lists.skipping(waiter), suppress(TimeoutError):
+                async with asyncio.timeout_at(None if give_up == inf else give_up):
+                    await connection.wait_response(call)
+            continue
         has_key_notice, waiter.has_key_notice = waiter.has_key_notice, False
         # Another attempt of this request may have taken a message. A dequeue then returns the stored response.
         if is_ready or (has_key_notice and call.node().machine.has_state and call.has_known_key()):
@@ -235,6 +249,10 @@ def can_send(call: Call, messages: list[DeliveryResult]) -> bool:
     dequeue concurrently, and the size of their messages is known only afterwards."""
     sizes = [len(each["payload"]) + len(each.get("headers", b"")) + ENVELOPE_BYTES for each in messages]
     return not sizes or call.has_room(sum(sizes))
+
+
+def receipts_of(messages: list[DeliveryResult]) -> dict[int, str]:
+    return {int(each["msg_id"]): each["receipt"] for each in messages}
 
 
 def count_deliveries(call: Call, deliveries: list[tuple[str, int]]) -> None:

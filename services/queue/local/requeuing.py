@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
+from math import inf
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.services.base.replicated.cancellations import Cancellations
@@ -17,6 +18,9 @@ from ..replicated.results import DequeueResult
 UNACKED_MAX = 10_000
 #: A subscription at that limit checks at this interval whether some of its deliveries have timed out.
 RECHECK_S = 1.0
+#: After a search for timeouts, the next one waits a millisecond for this many deliveries. This bounds the
+#: processor time that a client with thousands of them can use.
+SEARCHED_PER_MS = 100
 #: Grace period in which a disconnected consumer can extend its deliveries through another connection.
 GRACE_SECONDS = 1.0
 #: Stands for the end of a visibility timeout that this node could not read. Such a delivery is not requeued early.
@@ -85,12 +89,16 @@ class AbandonedDeliveries(Cancellations[Delivery]):
 
 
 class Unacked:
-    """The unacknowledged deliveries of all subscriptions of one connection, as far as this node knows."""
+    """Unacknowledged deliveries of one connection, as far as this node knows."""
 
     def __init__(self, node: Replica[QueueMachine]) -> None:
         self._node = node
         #: Maps a message id to its receipt and the end of its visibility timeout.
         self._unacked: dict[int, tuple[str, int]] = {}
+        #: The cluster time of the next search for timeouts.
+        self._search_ms: float = inf
+        #: True if a search has found a timeout that `forget_timed_out` has not reported yet.
+        self._has_timed_out = False
         self._has_ended = asyncio.Event()
         #: Only one subscription checks the deliveries at a time, because each check visits all of them.
         self._checking = asyncio.Lock()
@@ -111,6 +119,8 @@ class Unacked:
                 due_ms = self._due_ms(message_id)
                 if due_ms:
                     self._unacked[message_id] = self._unacked[message_id][0], due_ms
+                    if due_ms < self._search_ms:
+                        self._search_ms = due_ms
                 else:
                     del self._unacked[message_id]
                     self._has_ended.set()
@@ -119,6 +129,30 @@ class Unacked:
         """Forgets the deliveries that have ended or were extended on another connection. Returns the others."""
         self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each) == unacked[1]}
         return [(each, *unacked) for each, unacked in self._unacked.items()]
+
+    def forget_timed_out(self) -> bool:
+        """Forgets the deliveries that have timed out, and returns True if there were any.
+
+        A delivery that was settled through another connection looks the same once its time is over.
+        """
+        if self._unacked and self._node.applied_time_ms() >= self._search_ms:
+            self._forget_ended()
+        has_timed_out, self._has_timed_out = self._has_timed_out, False
+        return has_timed_out
+
+    def _forget_ended(self) -> None:
+        if not self._node.machine.has_state:
+            return
+        now_ms, first_ms = self._node.applied_time_ms(), inf
+        for message_id, (_, known_ms) in [*self._unacked.items()]:
+            # Do not store a later time. `unchanged` needs the difference to notice an extension elsewhere.
+            due_ms = self._due_ms(message_id)
+            if due_ms > now_ms:
+                first_ms = min(first_ms, due_ms)
+            else:
+                del self._unacked[message_id]
+                self._has_timed_out |= (due_ms or known_ms) <= now_ms
+        self._search_ms = max(first_ms, now_ms + len(self._unacked) // SEARCHED_PER_MS)
 
     @property
     def has_space(self) -> bool:
@@ -139,7 +173,7 @@ class Unacked:
                 await self._has_ended.wait()
         except TimeoutError:
             # Poll the state machine, because the client may have acked messages through another connection.
-            self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each)}
+            self._forget_ended()
 
     def _due_ms(self, message_id: int) -> int:
         """Returns the end of the visibility timeout, or 0 if the delivery has ended."""

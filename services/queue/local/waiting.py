@@ -58,6 +58,8 @@ class WaitLists:
         self._last_number = 0
         #: Number of consumers in all wait lists.
         self.waiting = 0
+        #: Number of those consumers that are inside `skipping`.
+        self.skipped = 0
         self.listed_names = 0
 
     @contextmanager
@@ -94,6 +96,17 @@ class WaitLists:
             self._close(wait_list)
             if waiter.claim:
                 self._end_claim(waiter)
+
+    @contextmanager
+    def skipping(self, waiter: Waiter) -> Iterator[None]:
+        """Leaves the messages to other consumers during the block. The waiter keeps its position."""
+        if waiter.claim:
+            self._end_claim(waiter)
+        self.skipped += 1
+        try:
+            yield
+        finally:
+            self.skipped -= 1
 
     async def wait(self, waiter: Waiter, timeout_s: float) -> bool:
         """Sleeps until a wake-up or the timeout, unless there is work already. Returns True if the consumer should

@@ -39,8 +39,7 @@ class SpaceGuard:
     def __init__(self, context: NodeContext, nodes: Mapping[str, HostedReplica], backlogs: Collection[str]) -> None:
         self._context, self._nodes, self._backlogs = context, nodes, backlogs
         self._reports = {
-            group: GroupReports(context, node, is_backlog=group in backlogs)
-            for group, node in self._nodes.items()
+            group: GroupReports(context, node, is_backlog=group in backlogs) for group, node in self._nodes.items()
         }
         self._memory = MemoryGauge(0)
         self._reclaimer = Reclaimer(self._nodes, context.environment.clock_ms)

@@ -33,6 +33,7 @@ class _Stream(Protocol):
     def quota_of(self, group: str, operation: str) -> ClientQuota: ...
     def has_room(self, size: int) -> bool: ...
     async def wait_writable(self) -> None: ...
+    async def wait_response(self) -> None: ...
 
 
 class StreamCall(Call[MachineT]):
@@ -101,6 +102,9 @@ class StreamCall(Call[MachineT]):
 
     async def wait_writable(self) -> None:
         await self._stream.wait_writable()
+
+    async def wait_response(self) -> None:
+        await self._stream.wait_response()
 
     @property
     def connection_state(self) -> Parts:

@@ -7,7 +7,7 @@ for it. If a response cannot be delivered, its optional undo hook runs, for exam
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import closing
 
 from aiohttp import WSMsgType, web
@@ -41,8 +41,8 @@ class Outbox:
     """
 
     __slots__ = (
-        "_answers", "_bytes", "_has_gone", "_is_waking", "_large", "_on_overflow", "_paused", "_request", "_socket",
-        "_transport", "_writing",
+        "_answers", "_bytes", "_has_gone", "_is_waking", "_large", "_must_ping", "_on_overflow", "_paused",
+        "_request", "_socket", "_transport", "_writing",
     )  # fmt: skip
 
     def __init__(
@@ -69,6 +69,7 @@ class Outbox:
         self._paused: deque[asyncio.Future[None]] | None = None
         #: True while `_wake_paused` is scheduled.
         self._is_waking = False
+        self._must_ping = False
 
     def send(self, answer: bytes, undo: Undo | None = None) -> None:
         """Queues a response. It is sent together with the other responses of this loop iteration."""
@@ -98,9 +99,10 @@ class Outbox:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
 
     def ping(self) -> None:
-        """Sends a WebSocket ping, unless a write is already in progress."""
+        """Sends a WebSocket ping, after the write that is in progress."""
+        self._must_ping = True
         if self._writing is None:
-            self._writing = asyncio.create_task(self._write(first=self._socket.ping), name="ping a stream")
+            self._writing = asyncio.create_task(self._write(), name="ping a stream")
 
     def has_room(self, size: int) -> bool:
         """Returns True if `size` more bytes leave an eighth of the buffer for other responses. This is always True
@@ -144,11 +146,12 @@ class Outbox:
             if undo is not None:
                 undo()
 
-    async def _write(self, first: Callable[[], Awaitable[None]] | None = None) -> None:
+    async def _write(self) -> None:
         try:
-            if first is not None:
-                await first()
-            while self._answers or self._large:
+            while self._answers or self._large or self._must_ping:
+                if self._must_ping:
+                    self._must_ping = False
+                    await self._socket.ping()
                 # Take turns, so that neither kind of response waits forever.
                 waiting = len(self._answers)
                 while waiting > 0 and self._answers:

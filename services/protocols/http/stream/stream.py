@@ -149,6 +149,9 @@ class Stream:
         #: The current message, from its start until the reading task has finished with it.
         self._current: object = None
         self._pinging: asyncio.TimerHandle
+        #: Exists from a call of `wait_response` until the client's next frame.
+        self._responded: asyncio.Event | None = None
+        self._is_leaving = False
 
     def is_disconnected(self) -> bool:
         return has_hung_up(self._request, self.context.environment.is_hung_up)
@@ -168,6 +171,16 @@ class Stream:
 
     async def wait_writable(self) -> None:
         await self._outbox.wait_capacity()
+
+    async def wait_response(self) -> None:
+        """Pings the client, and waits for any frame. Raises `ApiError` if the node is stopping."""
+        if not self._is_leaving:
+            if self._responded is None:
+                self._responded = asyncio.Event()
+                self._outbox.ping()
+            await self._responded.wait()
+        if self._is_leaving:
+            raise refused("stopping")
 
     def notify(self, body: Any) -> None:
         """Sends a message that belongs to no request."""
@@ -207,6 +220,9 @@ class Stream:
             try:
                 async for message in self._socket:
                     is_begun, self._current = message is self._current, message
+                    if self._responded is not None:
+                        self._responded.set()
+                        self._responded = None
                     if message.type is WSMsgType.BINARY:
                         raise bad_request("This frame is binary; send text.")
                     if intake.is_large(message):
@@ -226,6 +242,9 @@ class Stream:
 
     async def leave(self) -> None:
         """Makes `run` send the last responses and close the stream. Called at shutdown, after Raft has stopped."""
+        self._is_leaving = True
+        if self._responded is not None:
+            self._responded.set()
         for credit in self._credits.values():
             credit.end()
         # Skip the disconnect callbacks, which would requeue the client's unacknowledged messages. The client is
