@@ -99,7 +99,7 @@ def test_details_of_a_row_far_down_are_visible_and_have_a_shareable_url(page, si
     for number in range(40):
         ask(site.port("node1"), "/lock/acquire", {"key": f"far-{number:02}", "client_id": "host-c", "ttl": 600})
     page.set_viewport_size({"width": width, "height": 700})
-    page.goto("/#/locks?prefix=far-")
+    page.goto("/#/locks?contains=far-")
     row = page.get_by_role("link", name="far-39")
     heading = page.get_by_role("heading", name="far-39")
 

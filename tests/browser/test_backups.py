@@ -30,11 +30,11 @@ def download(page: Page, service: str, folder: Path) -> Path:
 
 
 def test_backup_of_another_group_is_downloaded_and_becomes_the_last_backup(page, site, tmp_path):
-    """The first node of the group is too old for the download. The value needs several parts."""
+    """The first node of the group is stopping. The value needs several parts."""
     ask(site.port("cache1"), "/cache/put", {"key": "backed-up", "val": "x" * 500_000})
-    newer = ("admin.backup_parts", "node.backups")
-    unknown = error_of("no_such_route")
-    replace_responses(page, lambda node, name, body: unknown if node == "cache1" and name in newer else None)
+    operations = ("admin.backup_parts", "node.backups")
+    error = error_of("stopping")
+    replace_responses(page, lambda node, name, body: error if node == "cache1" and name in operations else None)
     page.goto("/#/admin?show=backups")
     row = page.get_by_role("row", name=re.compile("^Cache"))
     expect(row).to_contain_text(re.compile(r"none recorded\s*Backups from cache1 are unknown."))
@@ -48,7 +48,6 @@ def test_backup_of_another_group_is_downloaded_and_becomes_the_last_backup(page,
     expect(row).to_contain_text(re.compile("s ago, from cache2"))
     page.get_by_role("link", name="Nodes").click()
     expect(page.get_by_role("row", name=re.compile("^cache2"))).to_contain_text(re.compile("Cache: .* ago"))
-    expect(page.get_by_role("row", name=re.compile("^cache1"))).to_contain_text("not recorded by this release")
 
 
 @pytest.mark.nightly

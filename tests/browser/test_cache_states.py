@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
-from tests.browser.tools import check_on_all_screens, edit_bodies, error_of, replace_responses
+from tests.browser.tools import check_on_all_screens, error_of, replace_responses
 from tests.cluster.tools import ask, running_cluster, wait_raised
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -82,12 +82,3 @@ def test_sharers_and_their_states_are_shown(page, tmp_path):
         assert states.all_inner_texts() == [*ask(port, "/cache/line?key=k")[1]["states"].values()] == ["S", "S", "I"]
         page.goto(f"http://127.0.0.1:{port}/#/log?group=cache")
         expect(page.get_by_text("cache.stop_sharing node1").first).to_be_visible()
-
-
-@pytest.mark.nightly
-def test_lines_of_an_older_node_have_no_sharers(page):
-    edit_bodies(page, lambda body: body.pop("sharers", None))
-    page.goto("/#/cache?prefix=user:1")
-
-    expect(page.locator("table.grid")).to_be_visible()
-    expect(page.get_by_role("note")).to_have_count(0)

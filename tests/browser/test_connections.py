@@ -36,14 +36,14 @@ def test_connection_at_another_node_is_found_and_closed(page, site):
 
 
 @pytest.mark.nightly
-def test_nodes_that_are_too_old_are_named_and_the_others_are_listed(page, site):
-    unknown = error_of("no_such_route")
-    replace_responses(page, lambda node, name, _: unknown if (node, name) == ("node2", "admin.connections") else None)
+def test_nodes_that_fail_are_named_and_the_others_are_listed(page, site):
+    busy = error_of("overloaded")
+    replace_responses(page, lambda node, name, _: busy if (node, name) == ("node2", "admin.connections") else None)
     with redis.Redis("127.0.0.1", redis_ports(site)["cache1"], client_name=NAME) as client:
         client.ping()
         page.goto("/#/admin?show=connections")
 
-        expect(page.get_by_role("alert")).to_contain_text("connections of node2 are not shown. This needs a newer")
+        expect(page.get_by_role("alert")).to_contain_text("connections of node2 are not shown. The node is too busy")
         expect(page.get_by_text(NAME)).to_be_visible()
         check_on_all_screens(page)
         page.get_by_role("button", name="Close").first.click()

@@ -89,9 +89,9 @@ def test_clock_offset_comes_from_the_fastest_messages_and_follows_a_clock_that_i
         ("read lease", ", and responded to writes after 717 ms.", "717 ms"),
         ("kill", ". No node has reported when writes resumed.", "≥ 100 ms"),
     ],
-    ids=["this release", "older release"],
+    ids=["resumed", "not reported"],
 )
-@pytest.mark.nightly_except("this release")
+@pytest.mark.nightly_except("resumed")
 def test_order_and_pause_are_right_if_the_candidate_responds_slowly(page, case, outcome, pause):
     began = time.time()
 

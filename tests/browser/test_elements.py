@@ -4,7 +4,7 @@ import pytest
 import redis
 from playwright.sync_api import expect
 
-from tests.browser.tools import SCRIPT, check_on_all_screens, error_of, replace_responses
+from tests.browser.tools import SCRIPT, check_on_all_screens
 from tests.redis_clients.work import redis_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -92,13 +92,3 @@ def test_open_page_follows_a_collection_that_shrinks_vanishes_and_becomes_a_stri
     expect(page.get_by_text("absent")).to_be_visible()
     client.set("table", "text")
     expect(page.locator("pre")).to_have_text('"text"')
-
-
-@pytest.mark.nightly
-def test_nodes_of_an_older_release_show_the_start_as_json(page, client):
-    client.rpush("table", *range(1500))
-    replace_responses(page, lambda node, name, body: error_of("no_such_route") if name == "cache.elements" else None)
-    page.goto("/#/cache?key=table")
-
-    expect(page.get_by_text("Only the first 1,000 are shown.")).to_be_visible()
-    expect(page.get_by_role("alert")).to_have_count(0)

@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from bench.node import is_ready
-from tests.browser.tools import check_on_all_screens, edit_bodies, error_of, give_role, press, replace_responses
+from tests.browser.tools import check_on_all_screens, error_of, give_role, press, replace_responses
 from tests.cluster.tools import Cluster, ask, call, running_cluster, wait_until
 from tests.helpers import WITHIN_SECONDS
 
@@ -140,24 +140,6 @@ def test_reader_is_told_why_the_buttons_are_unavailable(page):
 
 
 @pytest.mark.nightly
-def test_node_of_an_older_release_cannot_be_isolated(page):
-    edit_bodies(page, lambda body: body.pop("partitions_allowed", None))
-    page.goto("/#/log")
-
-    expect(page.get_by_role("list", name="Unavailable buttons")).to_contain_text("needs a newer release.")
-    expect(button(page, "Isolate")).to_be_disabled()
-
-
-@pytest.mark.nightly
-def test_node_without_the_health_model_can_be_isolated_but_not_slowed(page):
-    edit_bodies(page, lambda body: body.pop("sick", None))
-    page.goto("/#/log")
-
-    expect(button(page, "Isolate")).to_be_enabled()
-    expect(button(page, "Slow down")).to_be_disabled()
-
-
-@pytest.mark.nightly
 def test_slowed_node_becomes_sick_until_it_is_healed(page, site):
     page.goto("/#/log?group=cache")
     page.get_by_role("combobox", name="Node").select_option("cache3")
@@ -215,7 +197,7 @@ def test_other_views_work_during_a_partition_and_the_cluster_view_heals_it(page,
     for port in (site.port("node2"), site.port("queue2"), site.port("cache2")):
         wait_until(lambda port=port: call(port, "/health")[1]["leader"] not in (None, "node1", "queue1", "cache1"))
     for view, name in (
-        ("locks?prefix=nightly", "nightly"),
+        ("locks?contains=nightly", "nightly"),
         ("queues?contains=jobs", "jobs"),
         ("cache?prefix=user:1", "user:1"),
     ):

@@ -47,8 +47,8 @@ def test_overload_is_shown_once_per_cause_until_the_host_recovers(page):
         if is_status(body, "") and body["id"] in slow:
             body.update(overloaded(slow[body["id"]]))
         elif is_status(body, ""):
-            # Older releases do not have these fields.
-            del body["pauses"], body["overload"]
+            # The host of this test may be overloaded itself.
+            body["overload"] = None
 
     edit_bodies(page, edit)
     page.goto("/")
@@ -172,8 +172,7 @@ def test_fixed_limit_causes_a_warning_unless_it_evicts(page):
     expect(page.get_by_role("row", name=re.compile("^schedules_max")).get_by_role("cell").last).to_have_text("fixed")
 
 
-@pytest.mark.parametrize("is_older_release", [False, True])
-def test_only_limits_that_reject_requests_or_lose_data_cause_a_warning(page, is_older_release):
+def test_only_limits_that_reject_requests_or_lose_data_cause_a_warning(page):
     def nearly_used_up(body: dict[str, Any]) -> None:
         if "not_ready" in body or not isinstance(body.get("groups"), dict):
             return
@@ -181,9 +180,6 @@ def test_only_limits_that_reject_requests_or_lose_data_cause_a_warning(page, is_
             for name in limits.keys() & {"queues_max", "lines_max", "dead_bytes_max", "idempotency_keys_max"}:
                 limits[name]["used"] = limits[name]["value"] * 0.8
                 limits[name]["follows"] = None
-                if is_older_release:
-                    del limits[name]["when_full"]
-                    body.pop("fixed", None)
 
     edit_bodies(page, nearly_used_up)
     page.goto("/")

@@ -103,12 +103,12 @@ def test_overwritten_entry_stays_visible_and_descriptions_stay_text(page):
 
 
 @pytest.mark.nightly
-def test_older_release_and_failed_update_are_explained(page):
+def test_missing_log_and_failed_update_are_explained(page):
     log = PreparedLog(3, 3, {1: 1})
-    logs = {"node1": log, "node2": log, "node3": error_of("no_such_route")}
+    logs = {"node1": log, "node2": log, "node3": error_of("stopping")}
     show_logs(page, logs)
     wait_for_row(page, "1", "T1 put", "T1 put", "unknown")
-    expect(page.get_by_role("alert").filter(has_text="node3")).to_contain_text("This needs a newer release")
+    expect(page.get_by_role("alert").filter(has_text="node3")).to_contain_text("The node is shutting down.")
     expect(page.get_by_role("columnheader", name="node3")).to_contain_text("commit")
 
     logs["node2"] = error_of("overloaded")

@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
-from tests.browser.tools import LAPTOP, PHONE, check_on_all_screens, edit_bodies, error_of, replace_responses
+from tests.browser.tools import LAPTOP, PHONE, check_on_all_screens, error_of, replace_responses
 from tests.cluster.tools import ask, call
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -93,16 +93,9 @@ def test_every_view_is_marked_while_the_page_is_frozen_or_disconnected(page):
 
 @pytest.mark.nightly
 def test_killed_leader_has_old_numbers_and_is_behind_by_the_entries_that_it_lacks(page, site):
-    is_older_release = False
-
-    def edit(body):
-        if is_older_release and "not_ready" in body:
-            body["groups"].get("cache", {}).pop("peer_lags", None)
-
     def last_index(node):
         return call(site.port(node), "/status")[1]["groups"]["cache"]["last_index"]
 
-    edit_bodies(page, edit)
     page.goto("/")
     old = site.leader("cache")
     row = page.get_by_role("row", name=re.compile(f"^{old}"))
@@ -119,8 +112,6 @@ def test_killed_leader_has_old_numbers_and_is_behind_by_the_entries_that_it_lack
 
         expect(behind).to_have_text(f"≥ {last_index(new) - had}")
         expect(row.locator("[data-name=Term]")).to_have_css("font-style", "italic")
-        is_older_release = True
-        expect(behind).to_have_text("\N{EN DASH}")
         for view, table in (("cluster", "Nodes of Cache"), ("admin", "All nodes"), ("cache", "Lines")):
             page.goto(f"/#/{view}")
             expect(page.get_by_role("group", name=table).get_by_text("last seen")).to_be_visible()

@@ -42,10 +42,8 @@ def test_many_results_have_pages(page, site):
 
 
 @pytest.mark.nightly
-def test_search_continues_if_one_service_refuses_and_another_is_too_old(page):
+def test_search_continues_if_one_service_refuses(page):
     def respond(node, operation, body):
-        if operation == "cache.lines" and "contains" in body:
-            return error_of("bad_request")
         return error_of("forbidden") if operation == "lock.list" else None
 
     replace_responses(page, respond)
@@ -53,4 +51,3 @@ def test_search_continues_if_one_service_refuses_and_another_is_too_old(page):
 
     expect(page.get_by_role("alert")).to_contain_text("Your token does not allow this.")
     expect(page.get_by_role("link", name="user:1", exact=True)).to_be_visible()
-    expect(page.get_by_role("region", name="Cache")).to_contain_text("prefix matches only")

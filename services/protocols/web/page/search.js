@@ -44,16 +44,11 @@ export function Results({ site, asked }) {
 
 function Found({ site, group, text, after }) {
   const [operation, list, describe] = SOURCES[group];
-  const page = withoutEmpty({ after, limit: ROWS_MAX });
-  const anywhere = useAnswer(site, operation, { ...page, contains: text }, { every: AGAIN_MS });
-  // An older release rejects `contains`, but can search by prefix.
-  const isOld = anywhere.problem?.status === 400;
-  const atStart = useAnswer(site, isOld ? operation : null, { ...page, prefix: text }, { every: AGAIN_MS });
-  const { answer, problem } = isOld ? atStart : anywhere;
+  const body = withoutEmpty({ contains: text, after, limit: ROWS_MAX });
+  const { answer, problem } = useAnswer(site, operation, body, { every: AGAIN_MS });
   const rows = answer?.[list].map(describe) ?? [];
   return html`<section class="card" aria-labelledby="found-${group}">
-    <div class="title"><h2 id="found-${group}">${TITLES[group]}</h2>
-      ${isOld ? html`<p>prefix matches only, because these nodes run an older release</p>` : null}</div>
+    <div class="title"><h2 id="found-${group}">${TITLES[group]}</h2></div>
     <${Problem} error=${problem} />
     ${answer && !rows.length ? html`<p class="quiet">${answer.next ? "No matches yet. Try the next page."
       : `${NOTHING[group]} matches.`}</p>` : null}

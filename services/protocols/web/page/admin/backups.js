@@ -16,14 +16,13 @@ const SAVE_MS_MAX = 600_000;
 
 /**
  * Polls the backups that each node has served. `of(node)` returns `{node, group, at, ago}` for each of them, or
- * undefined if the node has not responded. `tooOld` has the ids of the nodes that record no backups.
+ * undefined if the node has not responded.
  */
 export function useBackups(site) {
   const { answers, problems, again } = useAnswers(site, [...site.nodes.values()], "node.backups", {});
   const of = ({ id }) => answers[id] && Object.entries(answers[id].groups).filter(([, last]) => last).map(
     ([group, last]) => ({ node: id, group, at: last.taken_at * 1000, ago: last.age_s }));
-  const tooOld = Object.keys(problems).filter((id) => problems[id].status === 404);
-  return { of, tooOld, again, problem: Object.values(problems).find(({ status }) => status === 403) };
+  return { of, again, problem: Object.values(problems).find(({ status }) => status === 403) };
 }
 
 export function Ago({ at, ago }) {
@@ -72,8 +71,7 @@ function Download({ site, group, tell }) {
       save(file);
       tell({ done: `The backup ${file.name} (${bytes(file.size)}) is complete. Restore it with \`mufakat restore\`.` });
     } catch (error) {
-      const advice = `These nodes run an older release. Use \`mufakat backup --group ${group} FILE\` instead.`;
-      tell({ problem: error.status === 404 ? new Error(advice) : error });
+      tell({ problem: error });
     }
     setReceived(null);
   };

@@ -1,7 +1,7 @@
 // Shows the limits of each group and their usage, and changes a limit or the cache's eviction policy.
 
 import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
-import { HIGH_PERCENT, limitsOf, percentOf, whenFull } from "../cluster/limit_usage.js";
+import { HIGH_PERCENT, limitsOf, percentOf } from "../cluster/limit_usage.js";
 import { TITLES } from "../connection/site.js";
 import { AskFirst, Done, Problem, Said, useAnswer } from "../shared/components.js";
 import { bytes, count } from "../shared/format.js";
@@ -114,6 +114,6 @@ function Change({ group, name, limit, onSet }) {
     </div>
     <p>Applies to the whole group at once: ${say(limit.value)} → <strong>${say(value)}</strong>.</p>
     ${limit.used > value ? html`<p class="caution">The current usage, ${say(limit.used)}, is above this limit. ${
-      ABOVE_LIMIT[whenFull(group, name, limit)]}</p>` : null}
+      ABOVE_LIMIT[limit.when_full]}</p>` : null}
   <//>`;
 }

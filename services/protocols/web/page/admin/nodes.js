@@ -42,7 +42,7 @@ function Row({ site, node, backups }) {
   </tr>`;
 }
 
-/** `secondsLeft` is the field `certificates` of the status that arrived at the time `at`. Old releases lack it. */
+/** `secondsLeft` is the field `certificates` of the status that arrived at the time `at`. */
 function Certificates({ secondsLeft, at }) {
   if (!secondsLeft) return "–";
   if (!Object.keys(secondsLeft).length) return html`<span class="quiet">no TLS</span>`;
@@ -53,7 +53,6 @@ function Certificates({ secondsLeft, at }) {
 }
 
 function LastBackups({ node, backups }) {
-  if (backups.tooOld.includes(node.id)) return html`<span class="quiet">not recorded by this release</span>`;
   const served = backups.of(node);
   if (!served) return "–";
   if (!served.length) return html`<span class="quiet">none</span>`;

@@ -20,7 +20,7 @@ export function StatesLegend({ nodes }) {
   </ul>`;
 }
 
-/** Names the nodes that share every line. Older nodes send no `sharers`. */
+/** Names the nodes that share every line. */
 export function Sharers({ sharers }) {
   if (!sharers?.length) return null;
   return html`<p role="note"><strong>${sharers.join(", ")} ${sharers.length === 1 ? "shares" : "share"} every line:</strong> a

@@ -4,7 +4,7 @@ import { html, useEffect, useState } from "../../vendor/htm-preact/standalone.mo
 import { KEEPS_NUMBERS, parseWritten, stringify } from "../connection/json.js";
 import { AskFirst, Countdown, Problem, useAnswer } from "../shared/components.js";
 import { Details } from "../shared/details_panel.js";
-import { count, duration, plural } from "../shared/format.js";
+import { duration, plural } from "../shared/format.js";
 import { Json } from "../shared/long_text.js";
 import { Name, visible } from "../shared/names.js";
 import { change } from "../shared/route.js";
@@ -17,9 +17,7 @@ export function Value({ site, asked }) {
   const line = useAnswer(site, "cache.line", { key: name }, { every: 1000 });
   const page = useElements(site, asked);
   const collection = page.answer?.ok ? page.answer : null;
-  // Older nodes have no pages, and send the start of a collection as JSON.
-  const hasPages = page.problem?.reason !== "no_such_route";
-  const isJson = !collection && (page.answer || !hasPages);
+  const isJson = !collection && page.answer;
   const value = useAnswer(site, isJson ? "cache.get" : null, { key: name, stale_ok: true }, { every: 0 });
   /** The edit in progress (see `draftOf`), or null. */
   const [draft, setDraft] = useState(null);
@@ -52,7 +50,7 @@ export function Value({ site, asked }) {
   });
   // The value and its metadata can be written back together only if both responses have the same version.
   const isWhole = found && line.answer && version === (found.hit ? found.version : 0);
-  // The type comes from the line, because any JSON value can have a field `$type`. Older nodes send no type.
+  // The type comes from the line, because any JSON value can have a field `$type`.
   const isCollection = collection || (line.answer?.type ?? "string") !== "string";
   const remove = async () => {
     await site.ask("cache.delete", { key: name, if_version: found.version });
@@ -71,23 +69,15 @@ export function Value({ site, asked }) {
       <p>The value of <strong><${Name} of=${name} /></strong> is deleted on all nodes.</p><//>` : null}`;
   return html`<${Details} of=${name} says=${found ? (found.hit ? `version ${found.version}` : "absent") : ""} tools=${tools}
       isWide=${Boolean(collection)} onClose=${() => change({ ...FIRST_PAGE, key: "" })}>
-    <${Problem} error=${problem ?? value.problem ?? (hasPages ? page.problem : null)} />
+    <${Problem} error=${problem ?? value.problem ?? page.problem} />
     ${told ? html`<p class="done" role="status">${told}</p>` : null}
     ${draft ? html`<${Edit} draft=${draft} setDraft=${setDraft} onWrite=${write} version=${line.answer ? version : draft.version} />` : html`
-      ${isCollection && found?.val && found.val.$type === line.answer.type ? html`<${Extent} collection=${found.val} />` : null}
       ${value.answer?.hit ? html`<${Json} of=${found.val} />` : null}
       ${line.answer?.ok ? html`<${Facts} line=${line.answer} at=${line.at} onInvalidate=${site.may("client") ? invalidate : null} />` : null}
       ${collection ? html`<${Elements} site=${site} asked=${asked} page=${collection} />` : null}
       ${site.may("client") && isWhole && !isCollection && KEEPS_NUMBERS
         ? html`<button onClick=${() => setDraft(draftOf(found, line.answer, line.at))}>Edit</button>` : null}`}
   <//>`;
-}
-
-/** Says how much of a collection its JSON shows. Writing this JSON back would replace the collection with a string. */
-function Extent({ collection: { $type, length, items } }) {
-  const shown = Object.keys(items ?? []).length;
-  return html`<p>A Redis ${$type} with ${plural(length, "element")}.
-    ${shown < length ? html` <strong>Only the first ${count(shown)} are shown.</strong>` : ""} Use a Redis client to change it.</p>`;
 }
 
 function Facts({ line, at, onInvalidate }) {
@@ -110,7 +100,7 @@ function draftOf(found, line, at) {
     text: found.hit ? stringify(found.val, 2) : "",
     tags: (line.tags ?? []).join("\n"),
     ttl,
-    /** A conditional write is no copy unless it says so. Older nodes reject the field, and do not report it. */
+    /** A conditional write is no copy unless it says so. A node of 0.4.0 rejects the field, and does not report it. */
     evictable: line.evictable || undefined,
     /** The value keeps its original expiry time unless the user changes the TTL. */
     kept: { ttl, endsAt: left === null ? null : at + left * 1000 },

@@ -14,13 +14,6 @@ const WARNINGS_AGAIN_MS = 10_000;
 /** The warning for a limit that is nearly used up, by its `when_full`. Eviction is normal and needs no warning. */
 const AT_LIMIT = { rejects: "At the limit, new requests are rejected.", forgets: "At the limit, data is removed early." };
 
-/** Older releases do not report `when_full`, so the name decides for them. */
-export function whenFull(group, name, limit) {
-  if (limit.when_full) return limit.when_full;
-  if (name.startsWith("idempotency_") || (group === "cache" && ["lines_max", "bytes_max"].includes(name))) return "evicts";
-  return name === "dead_bytes_max" ? "forgets" : "rejects";
-}
-
 /** Returns [name, limit] for the limits that can be set, and for the fixed limits whose usage is measured. */
 export function limitsOf(answer, group) {
   const fixed = Object.entries(answer?.fixed?.[group] ?? {}).filter(([, { used }]) => used !== null);
@@ -37,8 +30,8 @@ export function LimitWarnings({ site, group }) {
   const { answer } = useAnswer(site, site.may("cluster") ? "admin.limits" : null, { group }, options);
   const high = limitsOf(answer, group).filter(
     ([name, limit]) => limit.used && !limit.follows && percentOf(limit) >= HIGH_PERCENT
-      && whenFull(group, name, limit) in AT_LIMIT);
+      && limit.when_full in AT_LIMIT);
   return high.map(([name, limit]) => html`<p class="summary warned" key=${name}>
-    ${TITLES[group]}: ${count(percentOf(limit))} % of <code>${name}</code> is used. ${AT_LIMIT[whenFull(group, name, limit)]}${
+    ${TITLES[group]}: ${count(percentOf(limit))} % of <code>${name}</code> is used. ${AT_LIMIT[limit.when_full]}${
       " "}<a href=${to("admin", { show: "limits" })}>See the limits</a></p>`);
 }

@@ -1,4 +1,4 @@
-// Shows the overloads that the nodes report. Older releases report none.
+// Shows the overloads that the nodes report.
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { sicknessOf } from "./sickness.js";

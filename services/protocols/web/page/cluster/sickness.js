@@ -1,4 +1,4 @@
-// Shows the sick nodes in the words of `mufakat doctor`. Older releases report none.
+// Shows the sick nodes in the words of `mufakat doctor`.
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { Said, Tag } from "../shared/components.js";

@@ -159,7 +159,7 @@ function fitted(number) {
 
 /**
  * A node that is down or cut off does not know what it has missed, but the leader does. `lacks` is the leader's count.
- * It is a lower bound if the node has not responded to this leader. Older releases do not report it.
+ * It is a lower bound if the node has not responded to this leader.
  */
 function behind(node, is, lacks) {
   if (node.stream && is) return fitted(Math.max(is.lag, lacks ?? 0));

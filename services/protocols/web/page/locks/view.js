@@ -4,7 +4,7 @@ import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { Past } from "../charts/item_charts.js";
 import { AskFirst, Countdown, Pager, Problem, Tag, useAnswer } from "../shared/components.js";
 import { Details } from "../shared/details_panel.js";
-import { Filter, SortBy, filterOf } from "../shared/filter_and_sort.js";
+import { Filter, SortBy } from "../shared/filter_and_sort.js";
 import { count, plural } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { change, to, withoutEmpty } from "../shared/route.js";
@@ -28,7 +28,7 @@ export function Locks({ site, asked }) {
 }
 
 function List({ site, asked }) {
-  const contains = filterOf(asked);
+  const { contains } = asked;
   const body = withoutEmpty({ contains, sort: asked.sort, after: asked.after, limit: ROWS_MAX, totals: true });
   const { answer, isOld, problem, at } = useAnswer(site, "lock.list", body, { isKept: true });
   return html`<section class="card" aria-label="Held locks">

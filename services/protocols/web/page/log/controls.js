@@ -63,9 +63,7 @@ function actionsOf(site, group, node, leader, running) {
     isolate: action("Isolate", () => isolate(site, node),
       noAdmin, noPeer, whyUnusable(node, group) ?? whyNoPartition(node)),
     slow: action("Slow down", () => slowDown(site, node),
-      noAdmin, noPeer, whyUnusable(node, group) ?? whyNoPartition(node),
-      // Delays came in the same release as the field `sick`.
-      node?.status && !node.status.sick && `${node.id} needs a newer release.`),
+      noAdmin, noPeer, whyUnusable(node, group) ?? whyNoPartition(node)),
     transfer: action(node === leader ? "Transfer leadership" : "Make it the leader",
       () => transferLeadership(site, group, leader, node),
       noAdmin, noPeer, whyUnusable(leader, group), whyUnusable(node, group),
@@ -86,7 +84,6 @@ function whyUnusable(node, group) {
 }
 
 function whyNoPartition({ id, status, partition }) {
-  if (status.partitions_allowed === undefined) return `${id} needs a newer release.`;
   if (!status.partitions_allowed) return `${id} needs \`MUFAKAT_ALLOW_PARTITIONS=true\`.`;
   return partition?.active ? `${id} is partitioned.` : null;
 }

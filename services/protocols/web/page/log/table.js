@@ -31,7 +31,7 @@ export function LogTable({ group, columns, isFull }) {
 
 function Heading({ group, node, log, at, isOld }) {
   const status = node.status?.groups[group];
-  // A node of an older release reports its positions only in its status.
+  // The status has the positions of a node whose log has not arrived.
   const known = log ?? status;
   const role = node.isGone ? "gone" : takesNoPart(node, group) ? "absent" : (known?.role_name ?? "asked");
   const seenAt = log ? isOld && at : known && node.isGone && node.statusAt;

@@ -14,8 +14,7 @@ const OUTCOMES = {
 
 export function Schedules({ site, asked }) {
   const isFailing = Boolean(asked.failing);
-  // An older release rejects `failing`, so it is sent only if it is true.
-  const body = withoutEmpty({ after: asked.after, limit: ROWS_MAX, failing: isFailing || "" });
+  const body = withoutEmpty({ after: asked.after, limit: ROWS_MAX, failing: isFailing });
   const { answer, problem, again } = useAnswer(site, "queue.schedules", body);
   const end = async (name) => {
     await site.ask("queue.unschedule", { name });

@@ -5,17 +5,14 @@ import { useAnswer } from "../shared/components.js";
 import { count } from "../shared/format.js";
 
 const POLL_MS = 300;
-/** Timeout of a request that waits: a purge waits for earlier redrives, and during an upgrade each sweep for its end. */
+/** Timeout of a purge, which waits for earlier redrives. */
 const BLOCKING_SECONDS_MAX = 600;
 const VERBS = { purge: "Purging", delete: "Deleting", redrive: "Sending back", change_delay: "Changing delays" };
 
 /** Returns the response that the operation has at its end. */
 export async function sweep(site, operation, body) {
   const wait = operation === "queue.purge" ? BLOCKING_SECONDS_MAX : 0;
-  const answer = await site.ask(operation, { ...body, background: true }, { wait }).catch((error) => {
-    if (error.status !== 400) throw error;
-    return site.ask(operation, body, { wait: BLOCKING_SECONDS_MAX });
-  });
+  const answer = await site.ask(operation, { ...body, background: true }, { wait });
   if (!answer.sweep_id) return answer;
   const { queue } = body;
   const { done, limit } = await waitEnd(site, { queue, sweep_id: answer.sweep_id });

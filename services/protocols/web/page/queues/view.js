@@ -2,7 +2,7 @@
 
 import { html, useRef } from "../../vendor/htm-preact/standalone.module.js";
 import { Pager, Problem, Tag, useAnswer } from "../shared/components.js";
-import { Filter, SortBy, filterOf } from "../shared/filter_and_sort.js";
+import { Filter, SortBy } from "../shared/filter_and_sort.js";
 import { count, duration, plural, rate } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { change, to, withoutEmpty } from "../shared/route.js";
@@ -36,7 +36,7 @@ export function Queues({ site, asked }) {
 }
 
 function List({ site, asked }) {
-  const contains = filterOf(asked);
+  const { contains } = asked;
   const sort = asked.sort === "dead" ? "dead_letters" : asked.sort;
   const body = withoutEmpty({ contains, sort, after: asked.after, limit: ROWS_MAX, totals: true });
   const { answer, isOld, problem, at } = useAnswer(site, "queue.list", body, { isKept: true });

@@ -4,14 +4,10 @@ import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { Search } from "./components.js";
 import { change } from "./route.js";
 
-/** The name filter of a list. Older links use the URL parameter `prefix` instead of `contains`. */
+/** The name filter of a list. */
 export function Filter({ asked }) {
-  return html`<${Search} label="Name contains" value=${filterOf(asked)}
-    onChange=${(contains) => change({ contains, prefix: "", after: "" }, { replace: true })} />`;
-}
-
-export function filterOf({ contains, prefix }) {
-  return contains ?? prefix;
+  return html`<${Search} label="Name contains" value=${asked.contains}
+    onChange=${(contains) => change({ contains, after: "" }, { replace: true })} />`;
 }
 
 /** A column heading that sorts the list. Numbers sort in descending order, and names alphabetically. */
