@@ -206,7 +206,8 @@ class FillCoordinator:
         if self._node.closed is not None:
             raise self._node.closed
         if self.waiting >= WAITING_MAX:
-            raise refused("quota", f"{WAITING_MAX} reads are waiting at this node; try another node or retry later.")
+            detail = f"{WAITING_MAX} reads are waiting at this node; try another node or retry later."
+            raise refused("quota", detail, limit="node_waiting_max", limit_value=WAITING_MAX)
         if self._node.machine.version < Fill.FIELDS_SINCE["claim"]:
             # Ignore the claim. In older log versions (log formats), a lease belongs to the node, not to a request.
             claim = ""

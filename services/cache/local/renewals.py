@@ -68,7 +68,8 @@ class Renewals:
             await propose(node, RenewLeases(((key, token),), lease_ms), deadline_ms=deadline_ms)
             return self._left_ms(key, token)
         if self.count >= OPEN_MAX:
-            raise refused("quota", f"{OPEN_MAX} renewals are open at this node; try another node or retry later.")
+            detail = f"{OPEN_MAX} renewals are open at this node; try another node or retry later."
+            raise refused("quota", detail, limit="node_renewals_max", limit_value=OPEN_MAX)
         changed = asyncio.Event()
         self._open.setdefault(key, []).append(changed)
         self.count += 1

@@ -10,7 +10,8 @@ from mufakat_server.common.settings.tokens import Tokens
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.cache.local import filling
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.cache.local import filling, renewals
 from mufakat_server.services.cache.replicated.commands import Fill
 from tests.helpers import eventually
 from tests.services.cache.tools import MISS, coordinator
@@ -182,9 +183,20 @@ async def test_waiting_callers_and_leases_are_limited(cluster, monkeypatch):
     waiting = ask(cluster, wait=30)
     await in_line(cluster, 1)
 
-    assert (await cluster.post("/cache/get", {"key": "k", "wait": 1}, status=429))["reason"] == "quota"
+    refused = await cluster.post("/cache/get", {"key": "k", "wait": 1}, status=429)
+    assert (refused["reason"], refused["limit"], refused["limit_value"]) == ("quota", "node_waiting_max", 1)
     await cluster.post("/cache/put", {"key": "k", "val": 1})
     assert (await waiting)["val"] == 1
+
+
+async def test_a_node_with_too_many_open_renewals_names_its_limit(cluster, monkeypatch):
+    monkeypatch.setattr(renewals, "OPEN_MAX", 0)
+    cluster.log.apply(RaiseVersion(KNOWN))
+    lease = (await cluster.post("/cache/get", {"key": "k", "wait": 0}))["lease"]
+
+    refused = await cluster.post("/cache/renew", {"key": "k", "lease": lease, "lease_ttl": 5, "wait": 1}, status=429)
+
+    assert (refused["reason"], refused["limit"], refused["limit_value"]) == ("quota", "node_renewals_max", 0)
 
 
 @pytest.mark.long
