@@ -7,6 +7,9 @@ delivery does not count as an attempt. A message in progress is requeued if its 
 this process dies. A failure of the delivering node does not requeue it, because the consumer can extend the
 visibility timeout through any node. The consumer does so until the message is settled, however long that takes.
 
+An extension reports that a message was cancelled. The message keeps its place in a limited queue until its handler
+has stopped. The consumer then removes it with a nack.
+
 A *suspect* is a message that may have crashed an earlier consumer. The client runs it alone, with the exceptions
 that `_isolation` describes.
 """

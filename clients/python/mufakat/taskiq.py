@@ -139,10 +139,13 @@ class MufakatBroker(AsyncBroker):
                     except MufakatError as error:
                         await pause_after(error, self._queue.name, self._client)
                     watch.keep(*waiting)
+                    for message in waiting:
+                        message.stage = "buffered"
                     while waiting:
                         await watch.before_start(waiting[0])
                         message = waiting.pop(0)
                         if not message.lost and (data := self._data_of(message)) is not None:
+                            message.stage = "running"
                             yield self._deliveries.ackable(message, data)
                         # A reference would keep a forgotten message from timing out.
                         del message

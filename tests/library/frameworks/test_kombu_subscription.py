@@ -172,6 +172,7 @@ def test_buffered_message_that_the_cluster_has_taken_back_is_not_delivered(reade
     reader.receive(1)
 
     assert [0, 2] == [message.payload for message in reader.messages]
+    wait_until(lambda: reader.total("purged_total") == 1)
 
 
 @pytest.mark.parametrize(("status", "reason"), [(400, "bad_request"), (403, "forbidden")])

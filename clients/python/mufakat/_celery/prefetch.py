@@ -75,6 +75,7 @@ class Prefetcher:
         """Returns a buffered message. Skips those that the cluster has requeued or cancelled in the meantime."""
         while self._buffer:
             if not (message := self._buffer.popleft()).lost:
+                message.stage = "running"
                 return message
         return None
 
@@ -84,6 +85,7 @@ class Prefetcher:
         message = next((each for each in self._buffer.copy() if each.queue == queue and not each.lost), None)
         if message is not None:
             self._buffer.remove(message)
+            message.stage = "running"
         return message
 
     def ask(self, capacity: int | None) -> None:
@@ -121,6 +123,7 @@ class Prefetcher:
         if self._capacity is None:
             self._capacity = 0
             self._consumer.resize(0)
+        message.stage = "buffered"
         self._buffer.append(message)
         if len(self._buffer) <= 1:
             # Buffer the rest of the batch first. Otherwise the threads would switch for each message.

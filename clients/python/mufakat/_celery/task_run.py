@@ -188,13 +188,13 @@ class TaskRun:
 
 async def _mark(message: Message[Any], client: mufakat.Client) -> bool:
     """Returns True once the mark is committed, or False if the worker no longer has the message."""
-    while message.is_held:
+    while message.is_held and not message.lost:
         try:
             await message.renew(last_attempt=True)
             break
         except MufakatError as error:
             await pause_after(error, message.queue, client)
-    return message.is_held
+    return message.is_held and not message.lost
 
 
 async def _acknowledge(message: Message[Any]) -> None:

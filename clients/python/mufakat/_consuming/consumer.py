@@ -261,6 +261,17 @@ class Consumer(Holder):
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self.on_ended)
 
+    def discard(self, delivery: Mapping[str, str]) -> None:
+        """Ends the delivery of a cancelled message. A nack removes such a message."""
+        if not self.calls.nodes.is_closed:
+            nack = self.calls.ask_until_answered("queue.nack", delivery)
+            self.client.background.start(nack, "mufakat discards a cancelled message")
+
+    def discard_soon(self, delivery: Mapping[str, str]) -> None:
+        """Like `discard`, for the garbage collector, which runs in any thread."""
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self.discard, delivery)
+
     def on_late(self, event: Mapping[str, Any]) -> None:
         self._return(self._receive(event))
 
@@ -319,6 +330,7 @@ class Consumer(Holder):
 
     def _begin(self, message: Message[Any]) -> Message[Any]:
         self.working.add(message)
+        message.stage = "taken"
         self._window += 1
         if self._window <= self._concurrency and (self.is_nested or not message.is_suspect):
             self._grant()

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from .._arguments import seconds, several, text
 from .._client_base import ClientBase
@@ -79,6 +79,10 @@ class Receiver(Protocol):
 
     def on_forgotten(self) -> None: ...
 
+    def discard(self, delivery: Mapping[str, str]) -> None: ...
+
+    def discard_soon(self, delivery: Mapping[str, str]) -> None: ...
+
 
 class Message(Generic[Payload]):
     """A delivered message. `async with` acknowledges it when the body succeeds. If the body raises, the message is
@@ -99,11 +103,17 @@ class Message(Generic[Payload]):
         self.queue: str = str(told["queue"])
         self.headers: Mapping[str, Any] = told.get("headers", {})
         self._receipt = str(told["receipt"])
+        #: The fields that name this delivery in a request.
+        self._named = {"msg_id": self.id, "receipt": self._receipt}
         #: True if earlier deliveries were never settled, so this message may be crashing its consumers.
         self.is_suspect: bool = "suspect" in told
         self._consumer = consumer
         self._has_ended = False
         self._lost = False
+        #: True while the message is cancelled, and still has its place in the queue.
+        self._is_cancelled = False
+        #: `taken` means that the program has the message, but may never say when its work on it has ended.
+        self.stage: Literal["buffered", "taken", "running"] = "buffered"
         #: True while the consumer extends the message and counts it towards its concurrency.
         self.is_held: bool = True
         #: The visibility timeout that the delivery has reported. A cluster reports it from the log version on in
@@ -184,6 +194,7 @@ class Message(Generic[Payload]):
 
     def on_entered(self) -> None:
         """Called at the start of a `with`, by the task or thread that runs its body."""
+        self.stage = "running"
         self._consumer.isolation.enter(self)
 
     async def __aenter__(self) -> Message[Payload]:
@@ -198,9 +209,11 @@ class Message(Generic[Payload]):
     ) -> bool:
         assert self._body is not None, "`__aenter__` was called"
         is_stopped = self._body.end(error)
-        if not self._has_ended and not self._lost:
+        if self._is_cancelled:
+            self._discard()
+        elif not self._has_ended and not self._lost:
             await self.end_by(error)
-        # If the message was lost, `on_lost` has cancelled the `with` block. Returning True hides that cancellation.
+        # If the message was lost, its `with` block was cancelled. Returning True hides that cancellation.
         return is_stopped
 
     async def end_by(self, error: BaseException | None) -> None:
@@ -243,11 +256,19 @@ class Message(Generic[Payload]):
     def __del__(self) -> None:
         if self.is_held:
             self._consumer.on_forgotten()
+        if self._is_cancelled:
+            self._consumer.discard_soon(self._named)
 
     def _release(self) -> None:
         if self.is_held:
             self.is_held = False
             self._consumer.on_ended()
+
+    def _discard(self) -> None:
+        """Frees the place of a cancelled message, on which no work runs any more."""
+        self._is_cancelled = False
+        self._consumer.discard(self._named)
+        self._release()
 
     async def _end(self, operation: str, more: Mapping[str, Any]) -> bool:
         then, earlier = more.get("then"), self._settling
@@ -261,13 +282,15 @@ class Message(Generic[Payload]):
                 return False
         self._has_ended = True
         if self._lost:
+            if self._is_cancelled:
+                self._discard()
             return False
         settling = self._settling = Settling(operation, then)
         # The message stays unsettled if its follow-up messages are rejected, so hold it until the response arrives.
         # A `hold` must also take effect first. Otherwise the new credit would fetch a message that it should stop.
         if not then and "hold" not in more:
             self._release()
-        body = {"msg_id": self.id, "receipt": self._receipt, **more}
+        body = {**self._named, **more}
         client = self._consumer.client
         try:
             answer = await _settle(client.calls.ask, operation, body)
@@ -320,33 +343,47 @@ class Message(Generic[Payload]):
 
     async def renew_through(self, calls: Calls) -> None:
         """Like `renew`, for another thread. It leaves the reaction to a lost message to the message's event loop."""
-        body = {"msg_id": self.id, "receipt": self._receipt, "visibility": self.visibility}
+        body = {**self._named, "visibility": self.visibility}
         answer = await calls.ask("queue.extend", body, changes=False)
         self.visibility = answer.get("expires_in_s", self.visibility)
 
     async def end_through(self, calls: Calls, delay: float) -> None:
         """Settles the message from another thread, because the process is about to end. An unfinished message is
         requeued after `delay`, and uses up no attempt. Has no effect if the cluster has an earlier settlement."""
-        body = {"msg_id": self.id, "receipt": self._receipt}
         if self.has_succeeded:
-            await calls.ask("queue.ack", body)
+            await calls.ask("queue.ack", self._named)
         else:
-            await calls.ask("queue.nack", {**body, "unseen": True, "delay": delay})
+            await calls.ask("queue.nack", {**self._named, "unseen": True, "delay": delay})
 
     async def _extend(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        body = {"msg_id": self.id, "receipt": self._receipt, **fields}
+        body = {**self._named, **fields}
         if self._consumer.is_subscribed:
             # Tie the message to this connection. If the process dies, it is requeued before its visibility timeout.
             body["consumed"] = True
         answer = await self._consumer.client.calls.ask("queue.extend", body, changes=False)
-        if not answer["ok"]:
+        if answer.get("reason") == "message_cancelled":
+            self._on_cancelled()
+        elif not answer["ok"]:
             self.on_lost()
         return answer
 
+    def _on_cancelled(self) -> None:
+        """Stops the handler. A thread cannot be stopped, so the message is extended until the handler has ended."""
+        if self._has_ended or self._lost:
+            return
+        self._lost = self._is_cancelled = True
+        if self.stage == "buffered":
+            self._discard()
+        elif self.stage == "taken":
+            # A program that reads `lost` may keep the message and never settle it. That must not block the queue.
+            self._release()
+        elif self._body is not None:
+            self._body.stop()
+
     def on_lost(self, *, is_closed: bool = False) -> None:
-        """Stops the handler, because the message was cancelled or requeued, or because the client was closed."""
-        if not self._has_ended and not self._lost:
-            self._lost = True
+        """Stops the handler, because the message was requeued or removed, or because the client was closed."""
+        if self._is_cancelled or not (self._has_ended or self._lost):
+            self._lost, self._is_cancelled = True, False
             # Let the consumer receive another message now, and not only when this object is garbage-collected.
             self._release()
             # A handler that closes the client itself must not be cancelled during that call.

@@ -81,7 +81,7 @@ class Message(Generic[Payload]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         # A forked child must not settle the message of its parent.
-        if not self.has_ended and not self.lost and self._process == os.getpid():
+        if not self.has_ended and self._message.is_held and self._process == os.getpid():
             self._portal.run(self._message.end_by(error))
 
 

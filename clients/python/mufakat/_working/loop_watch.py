@@ -181,7 +181,7 @@ class LoopWatch:
         return [message for each in self._messages.valuerefs() if (message := each())]
 
     def _kept(self) -> list[Message[Any]]:
-        return [each for each in self._all() if not each.lost]
+        return [each for each in self._all() if each.is_held or not each.lost]
 
     def _watch(self) -> None:
         while self._is_open or any(message.is_held for message in self._kept()):
