@@ -8,12 +8,12 @@ from msgspec import to_builtins
 from mufakat_server.common.wire import WireError, pack, unpacker
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import HostedReplica
 from mufakat_server.services.base.replicated.room import Absent, Room, SetRoom
 from mufakat_server.services.base.replicated.versions import REPORTS_SINCE
 
+from ..context import NodeContext
 from .decision import Decision, DiskState, Member, Report, decide
 from .old_members import OldMembers
 
