@@ -78,9 +78,7 @@ class ScriptedNode:
         #: The node ids to report in the greeting.
         self.nodes = ["n"]
         self.site: dict[str, list[str]] = {}
-        #: The cluster id. A released node reports it only in `/health`.
         self.cluster: str | None = None
-        self.is_released = False
         self.asked: list[ReceivedRequest] = []
         self.streams = 0
         #: Further fields of the greeting.
@@ -135,9 +133,10 @@ class ScriptedNode:
         await socket.prepare(request)
         self.streams += 1
         greeting = {"node": "n", "nodes": self.nodes, "groups": self.groups, "version": "1"}
-        greeting |= {"site": self.site} if self.is_released else {"site": self.site, "cluster": self.cluster}
-        greeting["limits"] = {"frame_bytes": 1 << 20}
-        await socket.send_str(msgspec.json.encode([(0, 100, greeting | self.greeting)]).decode())
+        greeting |= {"site": self.site, "cluster": self.cluster, "sick": None, "crowded": True, **self.greeting}
+        limits = {"frame_bytes": 1 << 20, "requests": 100_000} | self.greeting.get("limits", {})
+        greeting["limits"] = {"cache_frame_bytes": limits["frame_bytes"], **limits}
+        await socket.send_str(msgspec.json.encode([(0, 100, greeting)]).decode())
         async for frame in socket:
             if frame.type is not WSMsgType.TEXT:
                 break

@@ -366,13 +366,3 @@ async def test_client_respects_the_retry_delay_of_an_overloaded_node():
         scripted(queue_push=lambda _: next(by_stream)) as (_, node),
     ):
         assert min(await asyncio.gather(*map(seconds_to_send, (node.address, str(server.make_url("/")))))) >= 2
-
-
-async def test_credit_that_an_older_node_drops_is_sent_again():
-    async with scripted() as (client, node):
-        link = await client.calls.nodes.find("queue")
-        link.subscribe("queue.consume", {}, 0, lambda _: None).allow(2)
-
-        await (await node.wait_asked("$credit")).answer(ok=False, reason="not_under_way")
-
-        assert (await node.wait_asked("$credit", 2)).body == {"of": 1, "count": 2}

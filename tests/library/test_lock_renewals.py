@@ -53,10 +53,10 @@ def test_many_locks_share_requests_and_survive_a_killed_leader(asked):
     assert 8 <= asked["lock.renew_many"] + asked["lock.renew"] <= 16
 
 
-@pytest.mark.parametrize("has_operation", [True, False], ids=["current node", "older node"])
-def test_only_the_hold_with_a_released_key_is_lost(asked, monkeypatch, has_operation):
+@pytest.mark.parametrize("is_batch_accepted", [True, False], ids=["accepted", "rejected"])
+def test_only_the_hold_with_a_released_key_is_lost(asked, monkeypatch, is_batch_accepted):
     """Holds with several keys share the requests, and a hold with another TTL keeps that TTL."""
-    if not has_operation:
+    if not is_batch_accepted:
         ask = Calls.ask
         unknown = {"lock.renew_many": "lock.unknown"}
         monkeypatch.setattr(Calls, "ask", lambda self, name, *a, **k: ask(self, unknown.get(name, name), *a, **k))
@@ -73,7 +73,7 @@ def test_only_the_hold_with_a_released_key_is_lost(asked, monkeypatch, has_opera
 
     assert lost == ["b1, b2"]
     assert TTL < expires_in_s <= 2 * TTL
-    assert (asked["lock.renew"] < asked["lock.renew_many"]) == has_operation
+    assert (asked["lock.renew"] < asked["lock.renew_many"]) == is_batch_accepted
 
 
 def test_a_lock_that_is_released_during_a_failed_renewal_does_not_end_the_others(caplog):

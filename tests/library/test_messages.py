@@ -63,7 +63,7 @@ async def test_consumer_gets_more_messages_after_losing_one():
         await first.socket.close()
 
         second = await node.wait_asked("queue.consume", 2)
-        assert second.options == {"credit": 1}
+        assert second.options["credit"] == 1
         await second.push("second")
         await working
 

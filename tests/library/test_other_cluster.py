@@ -17,9 +17,9 @@ async def start():
     """Yields a function that starts a fake node, which advertises the given queue nodes."""
     async with AsyncExitStack() as stack:
 
-        async def start(group, cluster, *advertised, is_released=False):
+        async def start(group, cluster, *advertised):
             node = ScriptedNode()
-            node.groups, node.cluster, node.is_released = [group], cluster, is_released
+            node.groups, node.cluster = [group], cluster
             node.site = {"queue": [f"127.0.0.1:{each.port}" for each in advertised]}
             if group != "queue":
                 node.script["queue_push"] = 404, {"group": "queue", "addresses": node.site["queue"]}
@@ -30,11 +30,10 @@ async def start():
         yield start
 
 
-@pytest.mark.parametrize("is_released", [False, True])
-async def test_message_goes_to_the_node_of_the_same_cluster(start, is_released):
-    foreign = [await start("queue", "other", is_released=is_released) for _ in range(4)]
-    own = await start("queue", "ours", is_released=is_released)
-    first = await start("lock", "ours", *foreign, own, is_released=is_released)
+async def test_message_goes_to_the_node_of_the_same_cluster(start):
+    foreign = [await start("queue", "other") for _ in range(4)]
+    own = await start("queue", "ours")
+    first = await start("lock", "ours", *foreign, own)
 
     async with mufakat.connect(first.address) as client:
         await client.queue("jobs").send(1)

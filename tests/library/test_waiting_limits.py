@@ -18,7 +18,7 @@ from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket
 from mufakat.testing import simulated_cluster
 from mufakat_server.raft.requests import flow_control
-from mufakat_server.services.protocols.http.stream import route, stream, waiting
+from mufakat_server.services.protocols.http.stream import stream, waiting
 from mufakat_server.services.protocols.http.stream.waiting import RENEWALS
 
 LIMIT = 4
@@ -47,25 +47,12 @@ KINDS: dict[str, Callable[[mufakat.Client], Any]] = {
 }
 
 
-@pytest.fixture(params=["stream", "older node"])
+@pytest.fixture(params=["stream"])
 def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
     """Runs a story with two clients, at a node with small limits."""
     monkeypatch.setattr(stream, "REQUESTS_MAX", LIMIT)
     monkeypatch.setattr(waiting, "WAITING_MAX", LIMIT)
-    if request.param == "older node":
-        greeting = route.Streams._greeting
-
-        def older_greeting(*arguments: Any) -> Any:
-            older = greeting(*arguments)
-            older.limits = {"requests": LIMIT, "frame_bytes": older.limits.frame_bytes}
-            return older
-
-        def add(self: Any, id: int, operation: str) -> None:
-            """Leaves the request among the ordinary ones."""
-
-        monkeypatch.setattr(route.Streams, "_greeting", older_greeting)
-        monkeypatch.setattr(waiting.WaitingRequests, "add", add)
-    elif request.param == "http":
+    if request.param == "http":
 
         async def reject(*arguments: Any, **options: Any) -> None:
             raise NoWebSocket
@@ -94,7 +81,7 @@ async def in_background(calls: Iterable[Coroutine[Any, Any, Any]]) -> AsyncItera
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-@pytest.mark.parametrize("run", ["stream", "older node", "http"], indirect=True)
+@pytest.mark.parametrize("run", ["stream", "http"], indirect=True)
 @pytest.mark.parametrize("seed", range(len(KINDS)))
 def test_a_slow_job_keeps_its_message_lock_and_fill_lease(run, seed):
     """One kind of request exceeds the limit alone, and the seed adds others."""

@@ -1,4 +1,4 @@
-"""Tests released libraries with today's nodes, and today's library with released nodes."""
+"""Tests the last release's library with today's nodes, and today's library with that release's nodes."""
 
 import os
 import subprocess
@@ -7,14 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.tools import call
 from tests.helpers import WITHIN_SECONDS
-from tests.released import NEWEST, since
+from tests.released import NEWEST
 from tests.released.checkout import check_out, released_node
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
-RELEASES = [pytest.param(each, marks=[] if each == NEWEST else [pytest.mark.nightly]) for each in since("a6f0564")]
 PROGRAM = """
 import asyncio, sys, mufakat
 
@@ -54,18 +52,12 @@ def run_program(address: str, key: str, **environ: str) -> Path:
     return Path(ran.stdout.splitlines()[1])
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_released_library_works_with_new_nodes(release, node, tmp_path):
-    check_out(release, old := tmp_path / "old", Path("clients/python"))
+def test_released_library_works_with_new_nodes(node, tmp_path):
+    check_out(NEWEST, old := tmp_path / "old", Path("clients/python"))
 
-    assert run_program(node, f"library-{release}", PYTHONPATH=str(old / "clients/python")).is_relative_to(old)
+    assert run_program(node, "released-library", PYTHONPATH=str(old / "clients/python")).is_relative_to(old)
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_new_library_works_with_released_nodes(release, tmp_path):
-    with released_node(release, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
-        # For a release before 0.2.0, the missing route shows that the node runs the checkout. The node's version
-        # would not: code outside a clone reports the version of the installed package.
-        assert (call(node.port, "/cache/renew", {})[0] == 404) == (release in since("a6f0564", through="8ce8e026"))
-
+def test_new_library_works_with_released_nodes(tmp_path):
+    with released_node(NEWEST, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
         assert not run_program(f"http://127.0.0.1:{node.port}", "key").is_relative_to(tmp_path)

@@ -86,7 +86,7 @@ class Renewer:
         except MufakatError as error:
             needed = [hold for hold in holds if hold in self._requests]
             if len(holds) > 1 and not isinstance(error, Unavailable | Overloaded):
-                # An older node lacks `lock.renew_many`, or the token may no longer use one of the keys.
+                # The token may no longer use one of the keys. That must not end the other locks.
                 for hold in needed:
                     self._start([hold], ttl)
                 return

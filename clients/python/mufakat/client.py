@@ -96,8 +96,6 @@ class Client(ClientBase):
     ) -> Queues:
         """Returns a set of queues to receive from. Queues with ready messages take turns.
 
-        Until all nodes support sets, a list is polled, and receiving with `prefix` or `strict` raises `Refused`.
-
         Args:
             names: the names of up to 20,000 queues.
             prefix: instead of `names`, all queues whose names start with this text, including future ones. It skips

@@ -37,7 +37,7 @@ PREFIX = "dogpile:"
 KEY_BYTES_MAX = 200
 #: Placeholder that is stored while a missing value is computed. If the key is deleted meanwhile, the stale result
 #: must not be stored. The key's version reveals a deletion, but only if the key existed, hence the placeholder.
-#: The text is dogpile's serialized `NO_VALUE`, so older releases of this library read it as a miss.
+#: The text must not change, because other releases of this library store it too.
 BEGUN = '{"ct": 0, "v": 0}|cdogpile.cache.api\nNO_VALUE\n.'
 #: TTL of the placeholder.
 BEGUN_SECONDS = 86_400.0

@@ -235,22 +235,6 @@ def test_computed_value_does_not_overwrite_a_concurrent_set_or_delete(node):
     assert theirs.get("removed") is NO_VALUE
 
 
-def test_older_library_treats_the_placeholder_as_a_miss(node):
-    """Regression: older clients got a `TypeError` until the value was stored, or for a day if it never was."""
-    # This region acts like the older library, which passes the stored bytes to dogpile.cache unchanged.
-    earlier = make_region().configure("dogpile.cache.memory_pickle")
-
-    def load() -> int:
-        with mufakat.sync.connect(node) as client:
-            earlier.backend.set_serialized("begun", as_bytes(client.cache(prefix="dogpile:").get("begun")))
-        return 7
-
-    assert 7 == region(node).get_or_create("begun", load)
-
-    assert earlier.get("begun") is NO_VALUE
-    assert 8 == earlier.get_or_create("begun", lambda: 8)
-
-
 def test_callers_do_not_wait_for_a_value_that_cannot_be_stored(node):
     """Regression: the callers computed the value one after the other."""
     cached = region(node)

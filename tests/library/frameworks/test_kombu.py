@@ -285,7 +285,9 @@ async def test_token_in_the_url_works_with_and_without_percent_encoding(token, t
                 raise web.HTTPUnauthorized
             return await super()._stream(request)
 
-    node = Node(queue_stats={"ready": 7})
+    node = Node(
+        queue_stats={"ready": 7, "settings": {"labels": {}}}, queue_list={"queues": [], "next": None}, queue_config={}
+    )
     await node.start()
     try:
         with Connection(f"mufakat://:{typed(token)}@{node.address.removeprefix('http://')}//") as connection:
@@ -321,7 +323,6 @@ def test_connecting_fails_if_no_node_is_reachable(nowhere):
 
 
 def test_result_is_sent_through_the_cache_or_a_queue_as_the_sender_expects(url, mk, key):
-    """A sender with an older library expects the result in a real queue, even if the workers are newer."""
     waits = str(uuid3(NAMESPACE_DNS, key))
     with Connection(url) as connection:
         producer = connection.Producer()

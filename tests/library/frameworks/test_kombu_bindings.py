@@ -1,6 +1,5 @@
-"""Tests how the `mufakat://` transport stores bindings: cost, leases, limits, roles, failures and old nodes."""
+"""Tests how the `mufakat://` transport stores bindings: cost, leases, limits, roles and failures."""
 
-import asyncio
 import subprocess
 import sys
 import time
@@ -21,7 +20,6 @@ from mufakat.errors import Overloaded, Refused
 from tests.cluster.tools import ask, kill_process_of, running_cluster, wait_raised, wait_until
 from tests.library.adapters import addresses_of
 from tests.library.brokers import declared, url_of
-from tests.library.scripted import ScriptedNode
 
 DAY_SECONDS = 86_400
 
@@ -306,33 +304,6 @@ def test_binding_beyond_the_limit_is_refused(url, name, monkeypatch):
         queue.bind_to(name, "b")
         queue.unbind_from(queue.exchange, "a")
         queue.bind_to(name, "c")
-
-
-@pytest.mark.parametrize(
-    "settings", [{}, pytest.param({"labels": {}}, marks=pytest.mark.nightly)], ids=["old node", "during an upgrade"]
-)
-async def test_bindings_stay_in_the_connection_if_the_cluster_has_no_labels(settings):
-    """The release `a6f0564` has no labels. Newer nodes refuse labels while such a node is a member."""
-    not_ready = (503, {"reason": "not_ready", "detail": "A node is too old."})
-    stats, listed = {"ready": 0, "settings": settings}, {"queues": [], "next": None}
-    node = ScriptedNode(queue_stats=stats, queue_list=listed, queue_config=not_ready)
-    await node.start()
-
-    def send() -> None:
-        with Connection(url_of(node.address)) as connection:
-            queue = declared(connection, Queue("q", Exchange("e", "topic"), "a.*"))
-            connection.Producer().publish(1, exchange="e", routing_key="a.b")
-            queue.queue_unbind()
-            connection.Producer().publish(2, exchange="e", routing_key="a.b")
-            site = connection.transport.site
-        site.close()
-
-    try:
-        await asyncio.to_thread(send)
-    finally:
-        await node.close()
-    assert ["q"] == node.values_of("queue.push", "queue")
-    assert bool(settings) == bool(node.of("queue.config"))
 
 
 # Clusters

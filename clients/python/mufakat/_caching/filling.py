@@ -68,13 +68,6 @@ class Hit:
     version: int
 
 
-@dataclass(frozen=True, slots=True)
-class Lease:
-    token: int
-    #: False if some node runs a release that cannot renew a lease.
-    is_renewable: bool
-
-
 def uses_cache(client: ClientBase, call: CachedCall) -> bool:
     return call.is_required or (client.cache_breaker.is_available and call.name not in client.refused_values)
 
@@ -105,7 +98,6 @@ class Filling(Generic[Value]):
         self._unused = UnusedLeases(client, call)
         self._name = call.name
         self._load = load
-        self._lease_seconds = call.lease or LEASE_SECONDS
         self._is_required = call.is_required
         self._source = call.source
         self._failed_fills = self._repeats = 0
@@ -126,7 +118,7 @@ class Filling(Generic[Value]):
                     break
                 await self._remove(found.version)
             elif rejected and self._failed_fills >= FAILED_FILLS_MAX:
-                self._unused.release(found.token)
+                self._unused.release(found)
                 break
             else:
                 value, is_final = await self._fill(found)
@@ -142,8 +134,8 @@ class Filling(Generic[Value]):
 
     # Reading
 
-    async def _find(self) -> Hit | Lease | None:
-        """Returns a hit or a granted fill lease. None means that this call does not use the cache."""
+    async def _find(self) -> Hit | int | None:
+        """Returns a hit or the token of a granted fill lease. None means that this call does not use the cache."""
         refused = self._client.refused_values
         if not uses_cache(self._client, self._call):
             return None
@@ -164,18 +156,18 @@ class Filling(Generic[Value]):
             self._count_failure(answer)
             if answer.get("lease") is not None:
                 self._awaited = None
-                lease = Lease(int(answer["lease"]), is_renewable="fill" in answer)
+                lease = int(answer["lease"])
                 if self._is_required or refused.may_try(self._name):
                     return lease
                 # An earlier value was rejected, e.g. as too large. It is too soon to try again, so store nothing.
-                self._unused.release(lease.token)
+                self._unused.release(lease)
                 return None
             wait = min(WAIT_SECONDS, self._until_s - now_s())
             if wait <= 0 or self._failed_fills >= FAILED_FILLS_MAX:
                 return None
 
     def _count_failure(self, answer: Mapping[str, Any]) -> None:
-        """Counts the awaited fill as failed if the response names another one. Older nodes name none."""
+        """Counts the awaited fill as failed if the response names another one."""
         before, self._awaited = self._awaited, answer.get("fill", self._awaited)
         if before not in (None, self._awaited):
             self._failed_fills += 1
@@ -226,18 +218,16 @@ class Filling(Generic[Value]):
 
     # Computing
 
-    async def _fill(self, granted: Lease) -> tuple[Value, bool]:
+    async def _fill(self, lease: int) -> tuple[Value, bool]:
         """Computes and stores the value. Returns (value, is_final). It is not final if the key changed meanwhile."""
-        begun_s, lease = now_s(), granted.token
-        allowed_s = (self._call.lease or LEASE_SECONDS_MAX) if granted.is_renewable else self._lease_seconds
+        begun_s, allowed_s = now_s(), self._call.lease or LEASE_SECONDS_MAX
         renewal = Renewal(self._client, self._name, lease, allowed_s)
         try:
-            if granted.is_renewable:
-                await renewal.start()
+            await renewal.start()
             value = await self._load()
             made = self._in_json(value)
         except BaseException as failure:
-            is_cancelled = granted.is_renewable and isinstance(failure, asyncio.CancelledError)
+            is_cancelled = isinstance(failure, asyncio.CancelledError)
             (self._unused.expire if is_cancelled else self._unused.release)(lease)
             raise
         finally:

@@ -11,13 +11,13 @@ time, so a renewal creates a new label. Another program that removes the expired
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from hashlib import blake2b
 from itertools import count
 from math import inf
 from time import time
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 from kombu.exceptions import ChannelError
@@ -82,14 +82,12 @@ class Entry(NamedTuple):
 
 
 async def read(client: mufakat.Client, prefix: str, exchange: str) -> Pages:
-    """Returns the pages of an exchange, with a linearizable read. Returns {} if the node lacks label support."""
+    """Returns the pages of an exchange, with a linearizable read."""
     pages: Pages = {}
     for number in count(1):
         page = _page_name(prefix, exchange, number)
-        labels = _labels_in(await client.ask("queue.stats", {"queue": page}, changes=False))
-        if labels is not None:
-            pages[page] = labels
-        if CONTINUED not in (labels or ()):
+        pages[page] = (await client.ask("queue.stats", {"queue": page}, changes=False))["settings"]["labels"]
+        if CONTINUED not in pages[page]:
             break
     return pages
 
@@ -100,7 +98,7 @@ async def read_all(client: mufakat.Client, prefix: str) -> Pages:
     body = {"prefix": prefix + PAGE_PREFIX, "limit": LIST_MAX}
     while True:
         listed = await client.ask("queue.list", body, changes=False)
-        pages |= {row["queue"]: _labels_in(row) or {} for row in listed["queues"]}
+        pages |= {row["queue"]: row["settings"]["labels"] for row in listed["queues"]}
         if listed["next"] is None:
             return pages
         body["after"] = listed["next"]
@@ -189,11 +187,6 @@ async def _page_with_room(client: mufakat.Client, prefix: str, exchange: str, pa
     last = _page_name(prefix, exchange, len(pages))
     await client.ask("queue.config", {"queue": last, "labels": {CONTINUED: "yes"}})
     return _page_name(prefix, exchange, len(pages) + 1)
-
-
-def _labels_in(stats: Mapping[str, Any]) -> dict[str, str] | None:
-    labels: dict[str, str] | None = stats.get("settings", {}).get("labels")
-    return labels
 
 
 def _page_name(prefix: str, exchange: str, number: int) -> str:

@@ -21,7 +21,7 @@ from kombu.exceptions import ChannelError
 import mufakat
 
 from .._adapters import logger
-from ..errors import MufakatError, Overloaded, Refused, Unavailable
+from ..errors import MufakatError, Overloaded, Refused
 from . import binding_store as store
 from .binding_store import Binding, Pages
 
@@ -87,7 +87,7 @@ class Bindings:
         async with self._lock:
             pages = await store.read(client, self._prefix, exchange)
             # A new exchange needs a new page. Sweep on that occasion, so that unused pages do not accumulate.
-            is_new = bool(pages) and not any(pages.values())
+            is_new = not any(pages.values())
             try:
                 if is_new and monotonic() - self._swept_s >= SWEEP_SECONDS:
                     self._swept_s = monotonic()
@@ -154,18 +154,16 @@ class Bindings:
         self, client: mufakat.Client, exchange: str, pages: Pages, binding: Binding, lease: Lease
     ) -> None:
         lease.until_s = max((copy.binding.end_s for copy in store.copies_in(pages, binding)), default=0.0)
-        # Empty `pages` means that the node is too old to store labels. Then only this connection knows the binding.
-        if pages and not lease.is_fresh(lease.until_s):
+        if not lease.is_fresh(lease.until_s):
             until_s = time() + lease.seconds
             leased = binding.until(until_s if until_s < inf else None)
             try:
                 await store.write(client, self._prefix, exchange, pages, leased)
                 lease.until_s = until_s
-            except (Unavailable, Overloaded) as error:
-                # Tolerate two errors. `not_ready`: a member of the cluster is too old to store labels. `quota`: the
-                # cluster is full, but plain queues and broadcasts also work without a stored binding.
+            except Overloaded as error:
+                # Plain queues and broadcasts also work without a stored binding, if the cluster is full.
                 is_optional = binding.is_plain or not binding.queue
-                if error.reason != "not_ready" and not (error.reason == "quota" and is_optional):
+                if error.reason != "quota" or not is_optional:
                     raise
                 logger.warning("other programs cannot see a binding of exchange %r yet: %s", exchange, error)
         if lease.until_s < inf:

@@ -36,7 +36,6 @@ _RESULT_QUEUE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}
 #: The names that kombu generates for an unnamed queue, and for the replies to control commands.
 _REPLY_QUEUE = re.compile(rf"amq\.gen-.*|{_RESULT_QUEUE.pattern}\.reply\..*\.pidbox")
 #: A sender appends this suffix to a task's `reply_to`, so that the worker returns the result through the cache.
-#: Senders with an older release of this library omit the suffix, and get the result in a real queue.
 CACHE_REPLY_SUFFIX = ".told"
 
 

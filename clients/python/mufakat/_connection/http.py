@@ -41,7 +41,6 @@ from .link import (
     call_undo,
     deliveries_in,
     timeout_ms,
-    too_many_waiting,
     why,
 )
 
@@ -103,6 +102,15 @@ class Sessions:
     def is_full(self) -> bool:
         return 0 < self.polls_max <= self._polls
 
+    def no_room(self) -> Answer:
+        """Returns the rejection of a waiting request that is not sent. It is retried like a node's 429."""
+        detail = (
+            f"This client already has {self.polls_max} waiting requests (`http_waiting_max`); {_POLLS_ADVICE}. "
+            "The request was not executed."
+        )
+        limit = {"limit": "http_waiting_max", "limit_value": self.polls_max}
+        return Answer(429, {"ok": False, "reason": "overloaded", "detail": detail, **limit})
+
     @contextmanager
     def counting_poll(self) -> Iterator[None]:
         if self.is_full and not self._has_warned:
@@ -119,7 +127,7 @@ class Sessions:
     def counting_watch(self) -> Iterator[None]:
         """Raises `Ended` if watches have all connections. They do not end, so a further one would wait forever."""
         if 0 < self.polls_max <= self._watches:
-            raise Ended(too_many_waiting("http_waiting_max", self.polls_max, _POLLS_ADVICE))
+            raise Ended(self.no_room())
         self._watches += 1
         try:
             with self.counting_poll():
@@ -205,7 +213,7 @@ class HttpLink:
     ) -> Answer:
         if operation == "cache.renew" and self._sessions.is_full:
             # Other requests can wait for a connection, but the lease would expire meanwhile.
-            return too_many_waiting("http_waiting_max", self._sessions.polls_max, _POLLS_ADVICE)
+            return self._sessions.no_room()
         with self._sessions.counting_poll():
             return await self._ask(operation, body, key, seconds, wait)
 

@@ -1,6 +1,6 @@
 """Types and helpers for both kinds of node connections ("links").
 
-`_websocket.WebSocketLink` sends all requests over one WebSocket. `_http.HttpLink` is the plain HTTP fallback.
+`websocket.WebSocketLink` sends all requests over one WebSocket. `http.HttpLink` is the plain HTTP fallback.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 from aiohttp import ClientConnectorError, ClientError, ClientSSLError
 
-#: A request may have a `wait`: the seconds that it may block in the cluster, for example for a lock. A node that does
-#: not know the client's timeout responds within 1.8 s plus `wait`. It counts as lost after this time plus `wait`.
+#: Over plain HTTP, a node counts as lost if it passes no health check for this time after the `wait` of a request.
 ANSWER_SECONDS = 3.0
 #: The largest timeout that a node accepts.
 TIMEOUT_MS_MAX = 10**15 - 1
@@ -138,12 +137,6 @@ class Events:
     def _wake(self) -> None:
         if self._waiting is not None and not self._waiting.done():
             self._waiting.set_result(None)
-
-
-def too_many_waiting(limit: str, value: int, advice: str) -> Answer:
-    """Returns the rejection of a waiting request that a link does not send. It is retried like a node's 429."""
-    detail = f"This client already has {value} waiting requests (`{limit}`); {advice}. The request was not executed."
-    return Answer(429, {"ok": False, "reason": "overloaded", "detail": detail, "limit": limit, "limit_value": value})
 
 
 def timeout_ms(seconds: float) -> int:

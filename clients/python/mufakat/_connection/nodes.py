@@ -342,7 +342,7 @@ class Nodes:
                 node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
                 raise
             node.link, node.groups, node.pool = link, link.groups, None
-            if isinstance(link, WebSocketLink) and link.reports_crowding and link.peer:
+            if isinstance(link, WebSocketLink) and link.peer:
                 node.pool = BlockingPool(link, self._headers, Reader(self._parse_float), self._trust)
             self.learn(link, link.site)
         return node

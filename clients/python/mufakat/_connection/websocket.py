@@ -14,7 +14,6 @@ write, whose caller no longer waits. Otherwise that write could arrive after the
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
@@ -24,9 +23,8 @@ import msgspec
 from aiohttp import ClientError, ClientSession, ClientWSTimeout, WSMsgType, WSServerHandshakeError
 
 from .._encoding import encode
-from .http import RENEWALS, read_health
+from .http import RENEWALS
 from .link import (
-    ANSWER_SECONDS,
     CONNECTION_ERRORS,
     DECODING_ERRORS,
     TIMEOUT_MS_MAX,
@@ -44,7 +42,6 @@ from .link import (
     Unreachable,
     call_undo,
     timeout_ms,
-    too_many_waiting,
     why,
 )
 from .resets import ResettingWebSocket
@@ -61,8 +58,6 @@ CHECK_SECONDS = 0.25
 #: At most this many pauses of the client extend one silence, so that a busy client still detects a frozen node.
 #: Sending a ping and reading its pong takes three iterations of the event loop.
 PAUSES_MAX = 3
-#: Timeout for the cluster id of an older node. It is a part of `CONNECT_SECONDS`.
-HEALTH_SECONDS = 1.0
 #: Timeout for the node's close frame.
 CLOSE_SECONDS = 0.5
 
@@ -78,9 +73,6 @@ LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
 RELEASES = frozenset({"queue.ack", "queue.nack", "queue.reject", "lock.release"})
 #: A read below this size is written at once if no other request is pending. That saves the writing task.
 LONE_BYTES = 512
-#: An older node has one limit for all requests of a stream. Waiting requests may use this percentage of it, so that
-#: acknowledgements, renewals and releases always have room.
-WAITING_PERCENT_MAX = 99
 
 _decode = msgspec.json.Decoder(Frame).decode
 
@@ -113,26 +105,18 @@ class WebSocketLink:
         self.address = address
         self.node: str = str(greeting["node"])
         self.groups: frozenset[str] = frozenset(map(str, greeting["groups"]))
-        #: The `host:port` addresses of each group, if the node reports them.
-        self.site: Mapping[str, Sequence[str]] = greeting.get("site", {})
-        #: The cluster id, or None if the node reports none.
-        self.cluster: str | None = greeting.get("cluster")
+        #: The `host:port` addresses of each group. Empty if the node advertises none.
+        self.site: Mapping[str, Sequence[str]] = greeting["site"]
+        #: The cluster id, or None if the node has none.
+        self.cluster: str | None = greeting["cluster"]
         #: Ids of all nodes that this node knows.
-        self.nodes: tuple[str, ...] = tuple(greeting.get("nodes", (self.node,)))
+        self.nodes: tuple[str, ...] = tuple(greeting["nodes"])
         #: True if the node has asked its clients to use another node.
-        self.is_sick: bool = bool(greeting.get("sick"))
+        self.is_sick: bool = bool(greeting["sick"])
         self._on_health = on_health
-        self.frame_bytes_max: int = int(greeting["limits"]["frame_bytes"])
-        self._cache_frame_bytes_max = int(greeting["limits"].get("cache_frame_bytes", self.frame_bytes_max))
-        #: False for an older node, which would close the connection if a request had the option `timeout_ms`.
-        self._sends_timeouts = "timeout_ms" in greeting["limits"]
-        #: False for an older node, which cannot say whether it has connections to spare.
-        self.reports_crowding: bool = "crowded" in greeting
-        shared_max = 0 if "waiting" in greeting["limits"] else int(greeting["limits"].get("requests", 0))
-        #: Maximum number of subscriptions and requests with a `wait`. 0 if the node limits them itself.
-        self._waiting_max = shared_max * WAITING_PERCENT_MAX // 100
-        #: Number of pending requests with a `wait`.
-        self._waits = 0
+        limits = greeting["limits"]
+        self.frame_bytes_max: int = int(limits["frame_bytes"])
+        self._cache_frame_bytes_max = int(limits["cache_frame_bytes"])
         self.peer: Any = socket.get_extra_info("peername")
         self.tls: Any = socket.get_extra_info("sslcontext")
         self._loop = asyncio.get_running_loop()
@@ -143,14 +127,12 @@ class WebSocketLink:
         self._pending: dict[int, tuple[asyncio.Future[Answer], float, Undo | None, bool]] = {}
         #: The requests that count against the node's limit, until it responds. The value is True for a write.
         self._counted: dict[int, bool] = {}
-        self._counted_max = int(greeting["limits"].get("requests", 0)) or sys.maxsize
+        self._counted_max = int(limits["requests"])
         #: The calls that wait until the node has room for their request.
         self._line = Waiters()
         #: Responses that arrived in the same loop iteration in which their callers were cancelled.
         self._crossed: dict[int, Answer] = {}
         self._events: dict[int, WebSocketEvents] = {}
-        #: The subscription and the count of each unanswered `$credit`.
-        self._credits: dict[int, tuple[int, int]] = {}
         #: The ends of the cancelled requests and subscriptions whose late results must be undone.
         self.late: set[asyncio.Future[Any]] = set()
         self._on_lost = on_lost
@@ -221,23 +203,16 @@ class WebSocketLink:
         """
         if self._lost is not None:
             raise NodeLost(str(self._lost))
-        if wait and self._waiting_max and (rejection := self._reject_waiting()):
-            return rejection
         number = self._last_id = self._last_id + 1
         options: dict[str, Any] = {} if key is None else {"idempotency_key": key}
-        if self._sends_timeouts:
-            options["timeout_ms"] = timeout_ms(seconds)
-        else:
-            seconds = min(seconds, wait + ANSWER_SECONDS)
+        options["timeout_ms"] = timeout_ms(seconds)
         # Encode before registering the request, because a body that is not valid JSON raises here.
         data = encode((number, operation, body, options))
         answer: asyncio.Future[Answer] = self._loop.create_future()
         # After a timeout, undo only a request without an idempotency key. With a key, the caller retries and is given
         # the result of this attempt, so the attempt must not be undone.
         self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
-        if wait:
-            self._waits += 1
-        elif operation not in RENEWALS:
+        if not wait and operation not in RENEWALS:
             self._counted[number] = key is not None
         try:
             if len(self._pending) == 1 and operation == "cache.get" and not self._writing and len(data) < LONE_BYTES:
@@ -253,21 +228,14 @@ class WebSocketLink:
             else:
                 answer.add_done_callback(partial(call_undo, undo))
             raise
-        finally:
-            if wait:
-                self._waits -= 1
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> WebSocketEvents:
         """Starts a subscription. The node may send `credit` events before it needs more credit. Raises `NodeLost`."""
         if self._lost is not None:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
-        events = WebSocketEvents(self, number, operation, on_late)
-        if self._waiting_max and (rejection := self._reject_waiting()):
-            events.on_end(Ended(rejection))
-            return events
-        self._events[number] = events
-        options = {"credit": credit, "timeout_ms": TIMEOUT_MS_MAX} if self._sends_timeouts else {"credit": credit}
+        events = self._events[number] = WebSocketEvents(self, number, operation, on_late)
+        options = {"credit": credit, "timeout_ms": TIMEOUT_MS_MAX}
         self._send(number, encode((number, operation, body, options)))
         return events
 
@@ -277,10 +245,6 @@ class WebSocketLink:
             self._last_id += 1
             self._send(self._last_id, encode((self._last_id, operation, {"of": of, **more})))
 
-    def send_credit(self, of: int, count: int) -> None:
-        self.send_control("$credit", of, count=count)
-        self._credits[self._last_id] = of, count
-
     async def close(self) -> None:
         """Closes the connection. Pending requests fail with `NodeLost`."""
         self._end("the client was closed", is_orderly=not self._pending)
@@ -289,12 +253,6 @@ class WebSocketLink:
 
     async def wait_closed(self, seconds: float) -> None:
         await asyncio.wait({self._reading}, timeout=seconds)
-
-    def _reject_waiting(self) -> Answer | None:
-        """Returns a rejection if an older node has no room for another waiting request."""
-        if self._waits + len(self._events) < self._waiting_max:
-            return None
-        return too_many_waiting("stream_waiting_max", self._waiting_max, "use another client, or upgrade the nodes")
 
     def _cancel(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
         """Cancels a request and passes its response to `undo`. `crossed` is that response, if it is already here."""
@@ -413,11 +371,7 @@ class WebSocketLink:
             return
         events = self._events.get(number)
         if events is None:
-            of, count = self._credits.pop(number, (0, 0))
-            if of in self._events and body.get("reason") == "not_under_way":
-                # An older node drops credit that arrives together with the subscription.
-                self._events[of].allow(count)
-            elif number == SOCKET_ID and "sick" in body and self._on_health is not None:
+            if number == SOCKET_ID and "sick" in body and self._on_health is not None:
                 self.is_sick = bool(body["sick"])
                 self._on_health()
             return
@@ -514,11 +468,10 @@ class WebSocketEvents(Events):
 
     def allow(self, count: int) -> None:
         if self._end is None and not self._is_closed:
-            self._link.send_credit(self._number, count)
+            self._link.send_control("$credit", self._number, count=count)
 
     def move(self) -> None:
         if not self.is_moving and not self._is_closed:
-            # Every node that can report its sickness also knows `$drain`.
             self._link.send_control("$drain", self._number)
         super().move()
 
@@ -570,8 +523,6 @@ async def open_websocket(
                 ((_, status, greeting),) = _decode((await socket.receive()).data)
                 if node and status >= 400:
                     raise NotRelayed(greeting)
-                if "cluster" not in greeting and not node:
-                    greeting["cluster"] = await _cluster_in_health(session, address, headers)
                 resetting = cast(ResettingWebSocket, socket)
                 return WebSocketLink(address, resetting, greeting, parse_float, on_lost, on_health)
             except BaseException:
@@ -585,12 +536,3 @@ async def open_websocket(
         raise NoWebSocket(f"{address} rejected the WebSocket with status {error.status}") from error
     except (OSError, ClientError, TimeoutError, msgspec.MsgspecError, ValueError, TypeError, KeyError) as error:
         raise Unreachable(f"{address}: {why(error)}") from error
-
-
-async def _cluster_in_health(session: ClientSession, address: str, headers: Mapping[str, str]) -> str | None:
-    """Returns the cluster id of an older release, whose greeting lacks it. A proxy may pass on only the stream."""
-    try:
-        async with asyncio.timeout(HEALTH_SECONDS):
-            return (await read_health(session, address, headers)).cluster
-    except (Unreachable, TimeoutError):
-        return None

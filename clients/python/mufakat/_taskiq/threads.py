@@ -59,7 +59,7 @@ class Threads:
         """
         if len(self._users) >= self._size and monotonic() - self._read_s >= SETTINGS_SECONDS:
             stats = await self._queue.stats()
-            rates = (stats["settings"].get(name) for name in ("per_second", "group_per_second"))
+            rates = (stats["settings"][name] for name in ("per_second", "group_per_second"))
             # An exception can give one message group a rate.
             self._has_rate, self._read_s = any(rates) or bool(stats.get("exceptions")), monotonic()
         while self._has_rate and len(self._users) >= self._size:
