@@ -109,7 +109,8 @@ class LeaderReplica(RaftReplica[StateMachineT], Protocol[StateMachineT]):
     def peers(self) -> ServicePeers: ...
 
     def has_applied_term(self) -> bool:
-        """Returns True if an entry of the current term is applied, and thus all that earlier leaders committed."""
+        """Returns True if an entry of the current term is applied, and thus all that earlier leaders committed.
+        Returns False while the log version is below `StateMachine.floor`."""
 
     def has_majority(self) -> bool:
         """Returns False if this node knows that it cannot reach a majority of the voters."""

@@ -179,6 +179,7 @@ class Host(Generic[StateMachineT]):
             group_ids=lambda: {group: node.group_id for group, node in nodes.items()},
             cluster=state.cluster,
             known=options.known,
+            floor=options.floor,
             boot=state.boot,
             peer_port_offset=settings.peer_port_offset,
         )
@@ -225,6 +226,7 @@ class Host(Generic[StateMachineT]):
             stored = StoredGroup(directory, recovered)
             machine = group.machine(stored)
             assert machine.known in (FIRST_VERSION, self._options.known), "`HostOptions.known` must match"
+            assert machine.floor <= self._options.floor, "the transport must refuse the peers below the floor"
             admission = load_admission(directory, recovered, files=files, random=random)
             if group.check is not None:
                 await group.check(stored)
@@ -319,7 +321,7 @@ class Host(Generic[StateMachineT]):
             directory=self._data_dir / node.group,
             files=self._environment.files,
             ask=partial(client.ask, node.group),
-            knows_group_ids=peers.knows_group_ids,
+            is_connected=peers.has_stream_from,
             announce=partial(peers.announce, node.group),
             wall_us=self._environment.wall_us,
             random=self._environment.random,

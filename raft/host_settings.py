@@ -23,9 +23,8 @@ from .core.config import CoreConfig
 from .core.types import Entry, NodeId
 from .health.verdict import STUCK_MS
 from .hooks import ServiceHooks
-from .messaging.queries import BEACONS_SINCE
 from .runtime.alarm import unnoticed_jump_ms
-from .state_machine import StateMachineT
+from .state_machine import FIRST_VERSION, StateMachineT
 from .storage import CorruptStorage, Recovered, UnknownFormat
 from .storage.files import Files, RealFiles
 
@@ -101,9 +100,9 @@ class HostOptions:
 
     environment: HostEnvironment = field(default_factory=HostEnvironment)
     metrics: Metrics = field(default_factory=Metrics)
-    #: The `known` of the state machines, if they have log versions. A node sends health reports only to peers that
-    #: announce at least the default.
-    known: int = BEACONS_SINCE
+    #: The `known` and the `floor` of the state machines, if they have log versions.
+    known: int = FIRST_VERSION
+    floor: int = FIRST_VERSION
     #: The certificates of the peer port and of the links, or None for plain connections.
     tls: Tls | None = None
     #: The limits of the peer port for open connections, and for connections that are not accepted yet.

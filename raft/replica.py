@@ -62,7 +62,8 @@ class RaftReplica(Protocol[StateMachineT]):
 
     @property
     def is_current(self) -> bool:
-        """True once the state machine contains everything that the group had committed when this node started."""
+        """True once the state machine contains everything that the group had committed when this node started, and
+        its log version has reached `StateMachine.floor`. Serve no request and run no chore before that."""
 
     def status(self) -> NodeStatus:
         """Returns a copy of the figures for operators. Keep it out of hot paths."""

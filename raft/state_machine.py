@@ -81,6 +81,8 @@ class StateMachine(ABC):
     version: int = FIRST_VERSION
     begins: int = FIRST_VERSION
     known: int = FIRST_VERSION
+    #: The lowest log version at which the replica serves. Below it, the replica only replicates and votes.
+    floor: int = FIRST_VERSION
     #: False from `drop` until the end of `restore`.
     has_state: bool = True
     #: Combines commands into one command that executes them in order and returns the list of their results. Without

@@ -38,6 +38,7 @@ from mufakat_server.services.base.node.space.guard import SpaceGuard
 from mufakat_server.services.base.node.tls_setup import encryption, keep_renewed, watch_certificates
 from mufakat_server.services.base.node.token_watch import TokenWatch
 from mufakat_server.services.base.node.versions import watch_versions
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.base.version import VERSION
@@ -191,6 +192,7 @@ def _create_host(context: NodeContext, quotas: ConnectionQuotas) -> Host[Replica
         environment=context.environment,
         metrics=context.metrics,
         known=KNOWN,
+        floor=FLOOR,
         tls=context.encryption.peers,
         connections_max=quotas.peers,
         backlog=quotas.backlog,

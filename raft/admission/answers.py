@@ -47,6 +47,13 @@ def decide(core: RaftCore, request: JoinRequest, group_id: str, config: NodeConf
     return MemberChange(BIND, request.node, request.address, request.incarnation)
 
 
+def below_floor(core: RaftCore, request: JoinRequest, *, known: int, floor: int) -> JoinReply:
+    """Answers a node whose release is too old. A refusal is evidence of a group, so it needs one."""
+    if not founding.has_group(core) and not core.admission.joining:
+        return JoinReply(EMPTY, core.state.term)
+    return JoinReply(REFUSED, reason=reasons.below_floor(request, core.id, known=known, floor=floor))
+
+
 def confirm(core: RaftCore, request: JoinRequest, begins: int) -> JoinReply:
     """Admits the requester if its binding is committed. `begins` is the log version at the start of the log."""
     committed = core.configurations.at(core.log.commit_index)

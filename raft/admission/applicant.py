@@ -20,17 +20,7 @@ from ..core.quorum import quorum_size
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, NodeId
 from . import reasons, trust
-from .messages import (
-    ADMITTED,
-    EMPTY,
-    OTHER_CLUSTER,
-    OTHER_GROUP_ID,
-    REFUSED,
-    REVERTED,
-    TOO_OLD,
-    JoinReply,
-    JoinRequest,
-)
+from .messages import ADMITTED, EMPTY, OTHER_CLUSTER, OTHER_GROUP_ID, REFUSED, REVERTED, JoinReply, JoinRequest
 
 #: After this time without a leader, a node asks its peers whether it is still a member.
 LEADERLESS_MS_MAX = 2_000
@@ -164,8 +154,6 @@ class Applicant:
         settings, id = self._settings, self._core.id
         if refusals := _with(replies, REFUSED) or _with(replies, OTHER_CLUSTER):
             return refusals[0].reason
-        if _with(replies, TOO_OLD):
-            return reasons.RELEASE_TOO_OLD
         if self._core.admission.joining:
             has_leader = any(reply.leader for reply in replies.values())
             return reasons.ADMISSION_PENDING if has_leader else reasons.GROUP_EXISTS

@@ -71,6 +71,8 @@ class JoinResponder:
             known: the highest log version that the requester supports (`raft.group.versions`).
             given: the identity to assign to the group if it has no identity yet.
         """
+        if known < self._machine.floor:
+            return answers.below_floor(self._core, request, known=known, floor=self._machine.floor)
         change = answers.decide(self._core, request, group_id, self._config)
         if isinstance(change, JoinReply):
             return change
@@ -98,7 +100,7 @@ class Joining:
     Args:
         directory: the group's data directory.
         ask: sends a join request to another node.
-        knows_group_ids: returns True if a peer is connected and its release supports group identities.
+        is_connected: returns True if a peer has a stream open to this node.
         announce: tells the peers a new incarnation of the directory.
         admit: lets the empty replica take part in Raft, with a term and a vote.
         wall_us, random: the clock and the random number generator for new ids.
@@ -118,7 +120,7 @@ class Joining:
         directory: Path,
         files: Files,
         ask: Ask,
-        knows_group_ids: Callable[[NodeId], bool],
+        is_connected: Callable[[NodeId], bool],
         announce: Callable[[str], None],
         wall_us: Callable[[], int] = wall_us,
         random: Random = SYSTEM_RANDOM,
@@ -135,7 +137,7 @@ class Joining:
         self._members_file = Path(settings.members_file) if settings.members_file else None
         self._sparse_log = SparseLog(logger)
         self._ask = ask
-        self._knows_group_ids = knows_group_ids
+        self._is_connected = is_connected
         self._announce = announce
         self._given_group_id = partial(given_group_id, wall_us=wall_us, random=random)
         self._applicant = Applicant(
@@ -213,7 +215,7 @@ class Joining:
         """Leader: returns an identity for a group that an older release created without one, or else ""."""
         configuration = self._core.configuration
         others = (member for member in configuration.members if member != self._core.id)
-        if configuration.group_id or not self._leads or not all(map(self._knows_group_ids, others)):
+        if configuration.group_id or not self._leads or not all(map(self._is_connected, others)):
             return ""
         return self._given_group_id()
 

@@ -12,9 +12,6 @@ EMPTY, ADMITTED, REFUSED, WAIT, OTHER_GROUP_ID = "empty", "admitted", "refused",
 REVERTED = "reverted"
 #: Replaces the verdict of any reply from a node of another cluster. Never sent.
 OTHER_CLUSTER = "other cluster"
-#: Never sent. Replaces an `ADMITTED` or `EMPTY` reply from a release of log version 0. Such a reply does
-#: not say by which rules the log's first entries are applied, so the joining node could not apply them.
-TOO_OLD = "too old"
 
 
 class JoinRequest(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -50,4 +47,4 @@ class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     @property
     def proves_group(self) -> bool:
         """True if this reply is evidence that the group exists."""
-        return self.leader != NO_NODE or self.verdict not in (EMPTY, OTHER_CLUSTER, TOO_OLD)
+        return self.leader != NO_NODE or self.verdict not in (EMPTY, OTHER_CLUSTER)

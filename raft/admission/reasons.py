@@ -17,10 +17,6 @@ GROUP_EXISTS = (
 )
 ADMISSION_PENDING = "this node has no data, and waits until the leader admits it"
 NO_LEADER_YET = "this node is waiting to join a group, and no leader has replied yet"
-RELEASE_TOO_OLD = (
-    "this node has no data, and the node that could admit it runs a release that is too old; "
-    "upgrade that node to the release of this node"
-)
 WAITS_FOR_BACKUP = "no initial member has data, and MUFAKAT_BOOTSTRAP=backup waits for `mufakat restore FILE`"
 JOIN_FORBIDS = (
     "no initial member has data, and MUFAKAT_JOIN forbids a new group, because it overrides MUFAKAT_BOOTSTRAP. To "
@@ -50,6 +46,13 @@ def all_needed(silent: Sequence[NodeId]) -> str:
 
 def majority_needed(founders: Sequence[NodeId], *, needed: int, running: int) -> str:
     return f"a new group is formed when {needed} of {', '.join(founders)} are running; running so far: {running}"
+
+
+def below_floor(request: JoinRequest, peer: NodeId, *, known: int, floor: int) -> str:
+    return (
+        f"its release is too old: it supports log version {known}, and {peer} needs log version {floor}; upgrade "
+        f"{request.node} to the release of {peer}"
+    )
 
 
 def no_member(request: JoinRequest) -> str:

@@ -5,16 +5,22 @@ part of its replicated state and never decreases. New kinds of commands are avai
 
     all members support version 2 ──the leader appends an entry──> pending ──applied──> the group has version 2
 
-The version cannot rise while a member is disconnected or supports only a lower version. Once the entry for
-version 2 is appended, a node that supports only version 1 can neither join the group nor be promoted to voter.
+Above the floor, the version cannot rise while a member is disconnected or supports only a lower version. Once the
+entry for version 2 is appended, a node that supports only version 1 can neither join the group nor become a voter.
 
 An old node must not join while the version rises. So the leader never awaits between a version check and the append
 that depends on it. This applies both to raising the version and to adding a node.
+
+The *floor* (`StateMachine.floor`) is the lowest version at which a group serves. A new log begins below it, and
+stored data may be below it. The transport refuses every peer that does not support the floor
+(`raft.transport.peer_version`). So the raise to the floor need not wait for all members: once a majority of the
+voters has reported the floor, the absent members count as supporting it.
 """
 
 from collections.abc import Callable
 
 from ..core.errors import ConfigurationBusy, ConfigurationRefused
+from ..core.quorum import quorum_value
 from ..core.raft import RaftCore
 from ..core.types import Index, NodeId, Role, Term
 from ..runtime.applier import Applier
@@ -52,13 +58,26 @@ class Versions:
             return None
 
     def is_about_to_rise(self) -> bool:
-        """Returns True if all members are connected to this node and support a version above the current version."""
+        """Returns True if the members' reports to this node permit a version above the current version."""
         return self._known_to_all() > max(self._machine.version, FIRST_VERSION)
 
+    def why_below_floor(self) -> str:
+        """Returns the reason why this node does not serve at the current version, or "" if it does."""
+        version, floor = self._machine.version, self._machine.floor
+        if version >= floor:
+            return ""
+        return (
+            f"the group has log version {version}, and this node serves only from log version {floor}; if this "
+            "lasts, start and upgrade all members, so that the leader can raise the version"
+        )
+
     def _known_to_all(self) -> int:
-        members = self._core.configuration.members
-        versions = [self._machine.known if member == self._core.id else self.reported(member) for member in members]
-        return min((FIRST_VERSION if version is None else version for version in versions), default=FIRST_VERSION)
+        core, floor = self._core, self._machine.floor
+        members, voters = core.configuration.members, core.configuration.voters
+        found = {member: self._machine.known if member == core.id else self.reported(member) for member in members}
+        reports = {member: version for member, version in found.items() if version is not None}
+        assumed = floor if voters and quorum_value(reports, voters) >= floor else FIRST_VERSION
+        return min((reports.get(member, assumed) for member in members), default=FIRST_VERSION)
 
     def raise_to(self, version: int, command: bytes) -> Index:
         """Leader only: appends the entry that raises the version. Call it right after `to_raise`, without an await.

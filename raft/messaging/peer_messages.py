@@ -150,7 +150,10 @@ class Transport(Protocol):
 
     def known_by(self, peer: NodeId) -> int | None:
         """Returns the highest log version that `peer` supports. Returns None for a disconnected peer, because it
-        may restart with an older release. Also returns None if the peer's disk was replaced."""
+        may restart with an older release. Also returns None if the peer is refused, or its disk was replaced."""
+
+    def is_refused(self, peer: NodeId) -> bool:
+        """Returns True if `peer` runs a release below the floor (`raft.group.versions`)."""
 
     def give_up(self, peer: NodeId) -> None:
         """Reports that requests that were forwarded to `peer` have failed. If the network has lost them, they must

@@ -63,8 +63,8 @@ class Queries:
         return version is not None and version < BEACONS_SINCE
 
     def send_beacon(self, peer: NodeId, question: bytes, body: bytes) -> bool:
-        is_readable = self._condition.admitted and (self._transport.known_by(peer) or 0) >= BEACONS_SINCE
-        return is_readable and self._transport.send(Beacon(self._core.id, peer, question, body))
+        is_awaited = self._condition.admitted and self._transport.known_by(peer) is not None
+        return is_awaited and self._transport.send(Beacon(self._core.id, peer, question, body))
 
     def send_in_turn(self, peer: NodeId, question: bytes, body: bytes) -> bool:
         return self._send(Beacon(self._core.id, peer, question, body))

@@ -15,6 +15,11 @@ class Reach:
         peers = (peer for peer in self._core.configuration.members if peer != self._core.id)
         return tuple(peer for peer in peers if self._transport.is_connected(peer))
 
+    def refused_peers(self) -> tuple[NodeId, ...]:
+        """Returns the members whose release is known to be below the floor."""
+        peers = (peer for peer in self._core.configuration.members if peer != self._core.id)
+        return tuple(filter(self._transport.is_refused, peers))
+
     def silence_ms(self, member: NodeId) -> int | None:
         """Returns how long `member` has not replied to this leader, without own pauses. Non-leaders get None."""
         core, progress = self._core, self._core.progress.get(member)

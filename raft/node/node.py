@@ -261,6 +261,8 @@ class RaftNode(Driver[StateMachineT]):
         elif condition.is_disk_full or ((condition.stuck_reason or condition.blocked_reason) and not is_cleanup):
             # This node may never see the result of a command. A cleanup needs none, and the others commit it.
             future.set_exception(condition.fault_error())
+        elif self.machine.version < self.machine.floor:
+            future.set_exception(self.why_no_leader())
         elif size > COMMAND_BYTES_MAX:
             future.set_exception(TooLarge(f"the command has {size} bytes; send at most {COMMAND_BYTES_MAX}"))
         elif too_much or self.proposals.count >= config.proposals_max:
@@ -392,7 +394,8 @@ class RaftNode(Driver[StateMachineT]):
 
     def has_applied_term(self) -> bool:
         log, index = self.core.log, self.applier.applied_index
-        return index >= log.snapshot.index and log.term_at(index) == self.core.state.term
+        is_applied = index >= log.snapshot.index and log.term_at(index) == self.core.state.term
+        return is_applied and self.machine.version >= self.machine.floor
 
     def silence_ms(self, member: NodeId) -> int | None:
         return self.reach.silence_ms(member)

@@ -162,6 +162,12 @@ class StatusReporter:
             return "the disk is full; free some space, and the node resumes automatically"
         if self._condition.stuck_reason:
             return self._condition.stuck_reason
+        if core.leader == NO_NODE and (refused := self._reach.refused_peers()):
+            # This comes first, because the advice of the admission assumes that a silent node is down.
+            return (
+                f"no leader is known, and this node refuses {', '.join(refused)}, whose release is too old; upgrade "
+                "all nodes"
+            )
         if self._condition.admission_problem:
             return self._condition.admission_problem
         if self._condition.blocked_reason:
@@ -188,4 +194,4 @@ class StatusReporter:
         applied = self._core.configurations.at(self._applier.applied_index)
         if incarnation and applied.incarnation_of(self._core.id) != incarnation:
             return "the log entry that registers this node's disk is not applied here yet"
-        return "" if self._condition.is_current else CATCHING_UP
+        return "" if self._condition.is_current else self._condition.version_problem or CATCHING_UP

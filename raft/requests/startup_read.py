@@ -2,7 +2,8 @@
 
 The disk does not store the commit index, and the group may have committed more entries while the node was down.
 Until the read completes, the state machine may have old settings and an old log version (the set of commands that
-the group supports, see `raft.group.versions`).
+the group supports, see `raft.group.versions`). After the read, the node also waits for the lowest version at which it
+serves.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ from ..runtime.applier import Applier
 from ..runtime.condition import Condition
 from .read_index import ReadIndexClient
 
-#: Maximum time to wait for the leader to raise the log version. An unreachable member can prevent that indefinitely.
+#: Maximum time to wait for a log version above the floor. A member that the leader cannot reach may prevent it.
 RAISE_WAIT_MS_MAX = 1_000
 
 
@@ -38,7 +39,7 @@ class StartupRead:
         self._versions = versions
         self._wake = wake
         self._read: asyncio.Future[int] | None = None
-        #: When the read completed; None until then.
+        #: Since when the read is complete and the log version is at least the floor; None until then.
         self._completed_ms: int | None = None
 
     def advance(self, now_ms: int) -> None:
@@ -51,6 +52,9 @@ class StartupRead:
             self._reads.add(self._read, give_up_ms=maxsize)
             self._wake()
         if self._read is None or not self._read.done() or self._condition.closed is not None:
+            return
+        self._condition.version_problem = self._versions.why_below_floor()
+        if self._condition.version_problem:
             return
         if self._completed_ms is None:
             self._completed_ms = now_ms

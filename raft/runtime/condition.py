@@ -18,8 +18,11 @@ class Condition:
     admission_problem: str = ""
     #: True after a start, until the state machine has the snapshot and the entries from the disk. `Loading` sets it.
     is_loading: bool = False
-    #: True once the state has everything that the group had committed at this node's start. `StartupRead` sets it.
+    #: True once the state has everything that the group had committed at this node's start, and the log version has
+    #: reached the floor. `StartupRead` sets it.
     is_current: bool = False
+    #: The problem while only the log version keeps `is_current` false; otherwise empty. `StartupRead` sets it.
+    version_problem: str = ""
     #: True while the node lacks disk space for its log, and while a write waits for that space.
     is_disk_full: bool = False
     disk_limits: DiskLimits = field(default_factory=DiskLimits)

@@ -93,7 +93,7 @@ class Loading:
     def refusal(self) -> StillLoading | None:
         """Returns the error for a request that timed out because the node is loading, or None in other cases."""
         is_catching_up = not self._condition.is_current and self._core.state.leader != NO_NODE
-        cause = self.not_ready_reason or (CATCHING_UP if is_catching_up else "")
+        cause = self.not_ready_reason or ((self._condition.version_problem or CATCHING_UP) if is_catching_up else "")
         if not cause:
             return None
         return StillLoading(f"this node cannot serve yet ({cause}); use another node, or try again")

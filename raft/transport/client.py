@@ -24,7 +24,6 @@ from functools import partial
 from typing import TypeVar
 
 import aiohttp
-from msgspec.structs import replace
 
 from mufakat_server.common.lookups import Lookups
 from mufakat_server.common.net import outgoing
@@ -51,6 +50,7 @@ from ..messaging.peer_messages import (
 from ..node.node import RaftNode
 from ..payload_refs import Listed
 from ..reporting.observers import UNOBSERVED, Observers
+from ..state_machine import FIRST_VERSION
 from .arrivals import Arrivals
 from .codec import (
     FRAME_HEAD_BYTES,
@@ -70,6 +70,7 @@ from .codec import (
 from .endpoint import Endpoint, PeerTls
 from .identity import CLUSTER_HEADER, RECIPIENT_HEADER, PeerClaims, changing_headers, identity_frame
 from .partition import Partition
+from .peer_version import TOO_OLD_STATUS, PeerVersion
 from .recipient import OtherNode, PeerResponse, confirm_recipient, remote_address
 from .send_queue import LANE_MAX, SendQueue
 from .stream import BINARY, TEXT, Stream
@@ -95,6 +96,9 @@ DOUBT_CHECK_S = 1.0
 #: Maximum number of unanswered AppendEntries whose send time is kept for latency metrics.
 TIMED_MAX = 1024
 
+#: The refusal if the peer's floor is above this node's version.
+NEEDS_NEWER_RELEASE = "the peer refuses this node's release as too old; upgrade this node"
+
 #: Messages that need a reply on the peer's stream.
 _NEED_REPLIES = (Forward, ReadIndex)
 
@@ -115,6 +119,7 @@ class PeerLink:
         headers: the headers that identify this node in every request (`raft.transport.identity`).
         group_ids: returns the *group identity* of each group: the id of its log. Restoring a backup creates a new id.
         cluster: this node's cluster id.
+        floor: the log version that the peer must support (`raft.transport.peer_version`).
         is_trusted: takes `(group, peer, response headers)`. Returns False if the peer's data directory is not the one
             that the group has recorded for it. Replies from a peer whose disk was replaced must not count.
         is_bound_disk: takes the response headers. Returns False if any group has recorded another data directory.
@@ -132,6 +137,7 @@ class PeerLink:
         lookups: Lookups | None = None,
         group_ids: Callable[[], Mapping[str, str]] = dict,
         cluster: ClusterId | None = None,
+        floor: int = FIRST_VERSION,
         timeouts: PeerTimeouts | None = None,
         partition: Partition | None = None,
         arrivals: Arrivals | None = None,
@@ -165,8 +171,7 @@ class PeerLink:
         self._final_cluster_id: str | None = None
         #: Number of streams that the peer has open to this node. They carry the peer's replies.
         self._peer_streams = 0
-        #: True if the peer can decode `AppendEntries.time_ms`. A release of log version 0 cannot.
-        self.supports_time = False
+        self.version = PeerVersion(floor)
         #: Set to end the reconnect backoff early.
         self._retry = asyncio.Event()
         self._session: aiohttp.ClientSession | None = None
@@ -178,12 +183,12 @@ class PeerLink:
 
     @property
     def connected(self) -> bool:
-        return self._stream is not None
+        return self._stream is not None and self.version.refused is None
 
     @property
     def refusal(self) -> str:
-        """The cause and the fix if the secret, TLS or another node keeps the stream from opening, or empty."""
-        return self._endpoint.refusal
+        """The cause and the fix if the secret, TLS, another node or a release keeps the nodes apart, or empty."""
+        return self.version.refusal or self._endpoint.refusal
 
     @property
     def unsent_bytes(self) -> int:
@@ -204,6 +209,7 @@ class PeerLink:
         self._task.add_done_callback(lambda task: self._on_task_done(task, on_failure))
 
     async def close(self) -> None:
+        self.version.forget_requests()
         tasks = [task for task in (self._task, *self._posts) if task is not None]
         for task in tasks:
             task.cancel()
@@ -215,10 +221,11 @@ class PeerLink:
         """Sends a message by POST, or queues it for the next `flush`. Returns False if the message was dropped."""
         if self._partition.is_armed:
             self._partition.before_sending(message)
+        if not self.version.has_reported and not self._may_precede_report(message):
+            self._drop()
+            return False
         if isinstance(message, RequestVote):
             return self._start_post(group, "request_vote", message)
-        if isinstance(message, AppendEntries) and not self.supports_time:
-            message = replace(message, time_ms=0)
         if isinstance(message, AppendEntries) and not message.entries and not self._stream_flows():
             may_overtake = self._receivers[group].is_known_to_hold(self.peer, message.prev_log_index)
             if self._stream is None or may_overtake:
@@ -242,6 +249,10 @@ class PeerLink:
         lane.size += len(encoded)
         self.waiting.size += len(encoded)
         return True
+
+    def _may_precede_report(self, message: PeerMessage | Beacon) -> bool:
+        """Votes and heartbeats must not wait for a stream, so a peer of unknown version gets all but entries."""
+        return self.version.refused is None and not (isinstance(message, AppendEntries) and message.entries)
 
     def flush(self) -> None:
         """Writes queued messages until the stream is full. Called again when the stream has capacity."""
@@ -274,6 +285,7 @@ class PeerLink:
             # The peer is running, so reconnect now.
             self._retry.set()
         self._peer_streams = count
+        self.version.on_incoming_streams(count)
         if lost:
             self._report_lost()
 
@@ -328,7 +340,8 @@ class PeerLink:
                 body = await response.read()
                 if self._is_of_other_cluster(response.headers):
                     return
-                if response.status != 200 or not self._is_trusted(group, self.peer, response.headers):
+                is_usable = response.status == 200 and self.version.does_reply_count(response.headers)
+                if not is_usable or not self._is_trusted(group, self.peer, response.headers):
                     _never_reuse(response)
                     return
                 reply = decode(body)
@@ -346,6 +359,8 @@ class PeerLink:
 
     async def send_chunk(self, group: str, chunk: SnapshotChunk) -> SnapshotChunkReply:
         """Sends a snapshot chunk. Returns the reply, or raises ConnectionError or TimeoutError."""
+        if not self.version.has_reported:
+            raise ConnectionError(f"{self.peer} has not reported its log version")
         started = time.perf_counter()
         body = await self._ask(group, "install_snapshot", encode_chunk(chunk), CHUNK_TIMEOUT_S)
         answer = self._decoded(decode_chunk_reply, body)
@@ -388,6 +403,8 @@ class PeerLink:
         accepts = accepts or partial(self._is_trusted, group, self.peer)
         if self._session is None:
             raise ConnectionError("not started")
+        if self.version.refused is not None:
+            raise ConnectionError(f"{self.peer}: {self.refusal}")
         url = f"{self._endpoint.url}/raft/{group}/{operation}"
         options = {"timeout": self._timeouts.for_request(timeout_s), **self._endpoint.options}
         try:
@@ -446,6 +463,8 @@ class PeerLink:
                 self._endpoint.note_failure(error)
                 if isinstance(error, OtherNode):
                     self._endpoint.refusal = str(error)
+                elif isinstance(error, aiohttp.WSServerHandshakeError) and error.status == TOO_OLD_STATUS:
+                    self._endpoint.refusal = NEEDS_NEWER_RELEASE
                 if self.refusal:
                     sparse_log.warning("cannot connect to a peer", self.peer, peer=self.peer, problem=self.refusal)
                 self._report_lost()
@@ -474,6 +493,7 @@ class PeerLink:
         self._sent_identity, self._final_cluster_id = "", None
         stream = Stream(opened.transport, self._on_unexpected, on_writable=self.flush, is_initiator=True)
         self._stream = stream
+        self.version.on_outgoing_stream(opened.headers)
         try:
             with self._timeouts.watching(connection), self._partition.watching(stream):
                 self._on_connected()
@@ -487,6 +507,7 @@ class PeerLink:
             raise
         finally:
             self._stream = None
+            self.version.on_outgoing_stream(None)
             self._drop_waiting()
             stream.close()
             await opened.close()

@@ -6,7 +6,7 @@ two nodes, one frame carries several messages, as `[[group, message], ...]`:
     [["lock", [10, "node2", "node1", 7, [b"..."]]]]    Raft group "lock": `Forward` (tag 10), node2 to node1, batch 7
 
 Data from the network is never trusted. msgspec checks the type of every field, and any mismatch raises `WireError`.
-Fields that an earlier release did not have come last and have a default.
+A new field comes last and has a default.
 """
 
 from collections import deque
@@ -20,7 +20,7 @@ from msgspec.structs import astuple, fields, replace
 
 from mufakat_server.common.wire import WireError, pack_known, unpack, unpacker
 
-from ..admission.messages import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
+from ..admission.messages import ADMITTED, WAIT, JoinReply, JoinRequest
 from ..core.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -83,7 +83,7 @@ _ENTRY_FIELDS = attrgetter("term", "time_ms", "kind", "data")
 #: The header of a frame: the msgpack marker "array 16", followed by the number of messages.
 _FRAME_HEAD, _LIST_OF = Layout(">BH"), 0xDC
 FRAME_HEAD_BYTES = _FRAME_HEAD.size
-#: Number of fields in a `JoinReply` from a release of log version 0. Later releases added two fields.
+#: Number of fields in a `JoinReply` from a release of log version 0.
 _VERSION_0_REPLY_FIELDS = 5
 
 _Message: Any = (
@@ -121,9 +121,6 @@ def _to_wire(message: PeerMessage | Beacon) -> Any:
     if type(message) is AppendEntries:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
         row[1 + _ENTRIES_AT] = tuple(map(_ENTRY_FIELDS, message.entries))
-        if not message.time_ms:
-            # Omit the last field, `time_ms`, if it is 0. The caller sets 0 for old releases, which lack this field.
-            del row[-1]
         return row
     if type(message) is InstallSnapshot:
         return _InstallSnapshot(*astuple(message)[:-1], _snapshot_to_list(message.snapshot))
@@ -140,9 +137,8 @@ def _snapshot_to_list(snapshot: SnapshotMeta) -> list[Any]:
         configuration.learners,
         configuration.addresses,
         configuration.incarnations,
-        # Omit the newer fields unless they are set. They are set only if all members can read them.
-        *([configuration.group_id] if configuration.needs_later_version else []),
-        *([configuration.lease_ms] if configuration.lease_ms else []),
+        configuration.group_id,
+        configuration.lease_ms,
     ]
 
 
@@ -188,13 +184,7 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 
 def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
-    row = [reply.next_offset, reply.reply]
-    if reply.left_bytes:
-        # Only a leader that sends a manifest gets this field, and such a leader knows it.
-        return pack_known([*row, reply.refusal, reply.left_bytes])
-    # Omit an empty `refusal`, because earlier releases expect two fields. They cannot decode a reply that has a
-    # refusal. That is harmless, because the decoding error ends the transfer, just as the refusal would.
-    return pack_known([*row, reply.refusal] if reply.refusal else row)
+    return pack_known([reply.next_offset, reply.reply, reply.refusal, reply.left_bytes])
 
 
 def decode_chunk_reply(data: bytes) -> SnapshotChunkReply:
@@ -247,25 +237,22 @@ decode_admission_request: Callable[[bytes], JoinRequest] = unpacker(JoinRequest)
 _read_admission_reply: Callable[[bytes], JoinReply] = unpacker(JoinReply)
 
 
+# Join requests and replies omit their defaults, because they must also pass between this node and a node that it
+# refuses as too old. An empty node that cannot read the evidence of a group could create a second one.
+
+
 def encode_admission_request(request: JoinRequest) -> bytes:
-    """Encodes a join request. Omits `joins` if it is False, because earlier releases do not know that field."""
     values = astuple(request)
     return pack_known(values if request.joins else values[:-1])
 
 
-def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
-    """Encodes a join reply. Omits `begins` if it has its default, because earlier releases do not know that field.
-
-    Set `to_version0` if the requester runs a release of log version 0, which cannot decode the newer fields. They
-    are then omitted if this node has data: a requester that cannot read such a reply could create a second group.
-    """
+def encode_admission_reply(reply: JoinReply) -> bytes:
     values = astuple(reply)[:-2]  # The headers carry `incarnation` and `invites`.
-    if to_version0 and reply.verdict != EMPTY:
-        return pack_known(values[:_VERSION_0_REPLY_FIELDS])
     return pack_known(values[:-1] if reply.begins == FIRST_VERSION else values)
 
 
 def decode_admission_reply(data: bytes) -> JoinReply:
+    """An admission by a release of log version 0 is only evidence, because it lacks the right value of `begins`."""
     reply = _read_admission_reply(data)
     is_version0 = len(unpack(data)) == _VERSION_0_REPLY_FIELDS
-    return replace(reply, verdict=TOO_OLD) if is_version0 and reply.verdict in (ADMITTED, EMPTY) else reply
+    return replace(reply, verdict=WAIT) if is_version0 and reply.verdict == ADMITTED else reply

@@ -7,7 +7,7 @@
     X-Mufakat-Incarnations  <group>=<id>,...: for each Raft group, the random id of its data directory (*incarnation*)
     X-Mufakat-Lives         <group>=<id>,...: for each Raft group, the id of its log (*group identity*).
                             All members share this id. Restoring a backup creates a new id.
-    X-Mufakat-Known         the newest version of the log's command format that the node supports; only in requests
+    X-Mufakat-Known         the newest version of the log's command format that the node supports
     X-Mufakat-Cluster       the cluster id, if known (`raft.admission.cluster_id`); also in error responses
     X-Mufakat-Invites       only in a join reply, and only if `JoinReply.invites` is true
 
@@ -55,24 +55,24 @@ class Identity:
     #: Returns the current identity of each group.
     group_ids: Callable[[], Mapping[str, str]] = dict
     cluster: ClusterId = field(default_factory=ClusterId)
-    #: The highest log version that this node supports.
+    #: The highest log version that this node supports, and the lowest that it demands of a peer.
     known: int = FIRST_VERSION
+    floor: int = FIRST_VERSION
     #: Identifies this run of the process.
     boot: str = ""
     #: The difference between the peer port and the client port of every node in the cluster.
     peer_port_offset: int = PEER_PORT_OFFSET
 
     def request_headers(self) -> dict[str, str]:
-        return {
-            AUTHORIZATION_HEADER: f"Bearer {self.secret}",
-            ADDRESS_HEADER: self.address,
-            KNOWN_HEADER: str(self.known),
-            **self.answer_headers(),
-        }
+        return {AUTHORIZATION_HEADER: f"Bearer {self.secret}", ADDRESS_HEADER: self.address, **self.answer_headers()}
 
     def answer_headers(self) -> dict[str, str]:
-        changing = changing_headers(self.group_ids(), self.cluster.id)
-        return {NODE_HEADER: self.node, INCARNATIONS_HEADER: encode_groups(self.incarnations), **changing}
+        return {
+            NODE_HEADER: self.node,
+            KNOWN_HEADER: str(self.known),
+            INCARNATIONS_HEADER: encode_groups(self.incarnations),
+            **changing_headers(self.group_ids(), self.cluster.id),
+        }
 
 
 class PeerClaims:
@@ -84,7 +84,7 @@ class PeerClaims:
         #: The peer's cluster id, or "" if it sent no id.
         self.cluster = headers.get(CLUSTER_HEADER, "")
         #: The highest log version that the peer supports.
-        self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
+        self.known = known_in(headers)
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._group_ids = _decode(headers.get(GROUP_IDS_HEADER, ""))
         #: Group -> (Raft configuration, leader, result of `verdicts`). The result stays valid while the first two
@@ -139,7 +139,8 @@ def _decode(header: str) -> dict[str, str]:
     return {group: value for group, _, value in (part.partition("=") for part in header.split(","))}
 
 
-def _decode_known(header: str) -> int:
-    """Parses the version header. Returns `FIRST_VERSION` if it is invalid or missing. Old releases do not send it."""
+def known_in(headers: Mapping[str, str]) -> int:
+    """Returns the version in the headers, or `FIRST_VERSION` if it is invalid or missing."""
+    header = headers.get(KNOWN_HEADER, "")
     is_number = header.isascii() and header.isdigit() and len(header) <= _KNOWN_LENGTH_MAX
     return int(header) if is_number else FIRST_VERSION

@@ -35,7 +35,6 @@ from ..messaging.peer_messages import (
     SnapshotChunkReply,
     TransferReply,
 )
-from ..messaging.queries import BEACONS_SINCE
 from ..node.node import RaftNode
 from ..payload_refs import Listed
 from ..reporting.observers import UNOBSERVED, Observers
@@ -51,7 +50,7 @@ from .timeouts import PeerTimeouts
 
 #: Timeout of a join request. The leader may wait for a commit before it replies.
 ASK_TIMEOUT_S = 2.0
-#: The group of a beacon that carries a report of `raft.health`. Older releases ignore messages of unknown groups.
+#: The group of a beacon that carries a report of `raft.health`.
 REPORTS = ""
 
 
@@ -104,8 +103,6 @@ class Peers:
         self._named: dict[NodeId, str] = {}
         #: By peer: the IP address from which it last opened a stream.
         self._sources: dict[NodeId, str] = {}
-        #: The peers whose release is new enough to send group identities: the ids of the groups' logs.
-        self._sends_group_ids: set[NodeId] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
 
@@ -135,6 +132,7 @@ class Peers:
                 headers=self.identity.request_headers(),
                 group_ids=self.identity.group_ids,
                 cluster=self.identity.cluster,
+                floor=self.identity.floor,
                 receivers=self.nodes,
                 observers=self._observers,
                 is_trusted=self._is_trusted,
@@ -166,13 +164,15 @@ class Peers:
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
 
-    def stream_opened(
-        self, peer: NodeId, claims: PeerClaims, address: str, *, source: str, sends_group_ids: bool
-    ) -> None:
+    def on_request(self, peer: NodeId, claims: PeerClaims) -> None:
+        """Notes the version in an authenticated request, even if the request is then rejected."""
+        if peer in self.links:
+            self.links[peer].version.on_request(claims.known)
+
+    def stream_opened(self, peer: NodeId, claims: PeerClaims, address: str, *, source: str) -> None:
         """Registers an incoming stream from `peer`, with the identity and the address that the peer sent."""
         self._streams.setdefault(peer, []).append(claims)
         self._named[peer], self._sources[peer] = address, source
-        (self._sends_group_ids.add if sends_group_ids else self._sends_group_ids.discard)(peer)
         if peer not in self.links:
             self.sync()
         self._update_link(peer)
@@ -190,19 +190,17 @@ class Peers:
             self.sync()
 
     def send_report(self, body: bytes) -> None:
-        """Sends a report to each connected peer that can decode it. A link that is backed up holds only one."""
+        """Sends a report to each connected peer. A link that is backed up holds only one."""
         for peer, link in self.links.items():
-            is_readable = peer in self._streams and self._streams[peer][-1].known >= BEACONS_SINCE
-            if is_readable and link.connected and not link.waiting.lanes[REPORTS, False].size:
+            if peer in self._streams and link.connected and not link.waiting.lanes[REPORTS, False].size:
                 link.send(REPORTS, Beacon(self.identity.node, peer, b"", body))
                 link.flush()
 
     def refusals(self) -> dict[NodeId, str]:
         return {peer: link.refusal for peer, link in self.links.items() if link.refusal}
 
-    def knows_group_ids(self, peer: NodeId) -> bool:
-        """Returns True if `peer` is connected and its release supports group identities."""
-        return peer in self._streams and peer in self._sends_group_ids
+    def has_stream_from(self, peer: NodeId) -> bool:
+        return peer in self._streams
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
         """Returns the newest log version that `peer` supports, or None if it is disconnected or has a new disk.
@@ -215,7 +213,6 @@ class Peers:
     def _update_link(self, peer: NodeId) -> None:
         link = self.links.get(peer)
         if link is not None:
-            link.supports_time = self.knows_group_ids(peer)
             count = len(self._streams.get(peer, ()))
             self.lookups.set_source(link.host, peer, self._sources[peer] if count else "")
             link.on_peer_streams(count)
@@ -281,6 +278,10 @@ class HttpTransport:
     def is_connected(self, peer: NodeId) -> bool:
         link = self._links.get(peer)
         return link is not None and link.connected
+
+    def is_refused(self, peer: NodeId) -> bool:
+        link = self._links.get(peer)
+        return link is not None and link.version.refused is not None
 
     def is_backed_up(self, peer: NodeId) -> bool:
         link = self._links.get(peer)

@@ -14,8 +14,8 @@
 
 A request without the cluster secret gets 401 and no other information. A sender gets 403 if it belongs to another
 cluster, or if no group of this node accepts its requests (`raft.admission.trust`). A request for another node gets
-421 (`raft.transport.recipient`). Error responses are JSON, as on the client port, because a user may have confused
-the two ports.
+421 (`raft.transport.recipient`), and a sender whose release is too old gets 426 (`raft.transport.peer_version`).
+Error responses are JSON, as on the client port, because a user may have confused the two ports.
 """
 
 import asyncio
@@ -47,7 +47,6 @@ from ..core.types import NodeId
 from ..errors import RaftError
 from ..messaging.peer_messages import Beacon
 from ..node.node import RaftNode
-from ..state_machine import VERSION_0
 from ..storage.disk_queue import DiskClosed
 from . import duplicate_id
 from .codec import (
@@ -70,12 +69,12 @@ from .identity import (
     ADDRESS_HEADER,
     AUTHORIZATION_HEADER,
     CLUSTER_HEADER,
-    GROUP_IDS_HEADER,
     INVITES_HEADER,
     NODE_HEADER,
     RECIPIENT_HEADER,
     PeerClaims,
 )
+from .peer_version import TOO_OLD_STATUS
 from .peers import REPORTS, Peers
 from .recipient import NAMESAKE_PATH, remote_address
 from .stream import TEXT, Stream
@@ -93,11 +92,12 @@ _REASONS = {
     405: "method_not_allowed",
     413: "too_large",
     421: "forbidden",
+    TOO_OLD_STATUS: "forbidden",
     503: "not_ready",
     504: "outcome_unknown",
 }
 #: After these errors, the sender must connect again, because its peer may be at another address.
-_STRANGERS = (401, 403, 421)
+_STRANGERS = (401, 403, 421, TOO_OLD_STATUS)
 _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "request_vote": RequestVote,
     "append_entries": AppendEntries,
@@ -210,12 +210,9 @@ class PeerListener:
         if asked.node != peer:
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
-        group_id = claims.of(node.group)[1]
-        # Only a release of log version 0 omits this header. Such a node is rejected and told to upgrade.
-        is_version0 = GROUP_IDS_HEADER not in request.headers
-        known = VERSION_0 if is_version0 else claims.known
-        reply = await node.join_responder.answer(asked, group_id, known=known)
-        response = self._answer(encode_admission_reply(reply, to_version0=is_version0))
+        # A sender below the floor gets a reply too. Without one, it could create a second group.
+        reply = await node.join_responder.answer(asked, claims.of(node.group)[1], known=claims.known)
+        response = self._answer(encode_admission_reply(reply))
         if reply.invites:
             response.headers[INVITES_HEADER] = "1"
         return response
@@ -225,7 +222,7 @@ class PeerListener:
         return duplicate_id.respond_to_check(request, self._peers.identity)
 
     async def stream(self, request: web.Request) -> web.StreamResponse:
-        peer, claims = self._authenticate(request)
+        peer, claims = self._supported_sender(request)
         if not any([self._may_stream(node, peer, claims) for node in self._nodes.values()]):
             raise self._refusal(peer)
         host, until_s = self._misdirected.get(peer, ("", 0.0))
@@ -238,11 +235,8 @@ class PeerListener:
         assert transport is not None, "the handshake has just succeeded"
         on_partial = partial(self._peers.arrivals.on_stream, peer)
         stream = Stream(transport, partial(self._on_message, peer, claims, request.host), on_partial=on_partial)
-        sends_group_ids = GROUP_IDS_HEADER in request.headers
         address = request.headers.get(ADDRESS_HEADER, "")
-        self._peers.stream_opened(
-            peer, claims, address, source=remote_address(transport), sends_group_ids=sends_group_ids
-        )
+        self._peers.stream_opened(peer, claims, address, source=remote_address(transport))
         try:
             connection = transport.get_extra_info("socket")
             with self._peers.timeouts.watching(connection), self._peers.partition.watching(stream):
@@ -313,7 +307,7 @@ class PeerListener:
 
     def _accepting_node(self, request: web.Request) -> tuple[RaftNode, PeerClaims]:
         """Returns the replica that the URL names, and the sender's claims. Raises an HTTP error to reject it."""
-        peer, claims = self._authenticate(request)
+        peer, claims = self._supported_sender(request)
         node = self._node(request)
         if not self._accepts(node, peer, claims):
             raise self._refusal(peer)
@@ -344,6 +338,18 @@ class PeerListener:
         if node is None:
             raise web.HTTPNotFound
         return node
+
+    def _supported_sender(self, request: web.Request) -> tuple[NodeId, PeerClaims]:
+        """Like `_authenticate`, but also rejects a sender that does not support the floor."""
+        peer, claims = self._authenticate(request)
+        self._peers.on_request(peer, claims)
+        if claims.known < (floor := self._peers.identity.floor):
+            self.refused += 1
+            sparse_log.warning("peer's release is too old; upgrade it", peer, peer=peer, log_version=claims.known)
+            raise web.HTTPUpgradeRequired(
+                text=f"{peer!r} supports log version {claims.known}, and this node needs log version {floor}"
+            )
+        return peer, claims
 
     def _authenticate(self, request: web.Request) -> tuple[NodeId, PeerClaims]:
         """Checks the cluster secret, the TLS certificate, the cluster id and the recipient. Returns the sender."""

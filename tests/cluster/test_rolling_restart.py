@@ -5,12 +5,12 @@ import pytest
 from tests.chaos.upgrade.__main__ import campaign
 from tests.chaos.upgrade.checker import AGAIN, MESSAGE, OVERLAPS, Checker
 from tests.chaos.upgrade.senders import IN_PROCESS
-from tests.released import since
+from tests.released import NEWEST
 
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-@pytest.mark.parametrize("release", ["", *since("8ea5b5b5")], ids=lambda release: release or "no upgrade")
+@pytest.mark.parametrize("release", ["", NEWEST], ids=lambda release: release or "no upgrade")
 def test_rolling_restart_does_not_affect_clients(tmp_path, release):
     """`make chaos-upgrade` runs longer, and adds Celery, taskiq and `mufakat queue run`."""
     judge = campaign(tmp_path, seed=1, rounds=1, queues=IN_PROCESS, release=release)

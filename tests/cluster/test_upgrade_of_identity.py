@@ -1,4 +1,4 @@
-"""Tests how real nodes of 0.2.0 and of this code create, join and protect a group (raft/admission/DESIGN.md).
+"""Tests how real nodes upgrade and protect data that has no group identity (raft/admission/DESIGN.md).
 
 0.2.0 gives a group its identity only when all members are connected. A group of two out of three nodes has none.
 """
@@ -8,21 +8,13 @@ import pytest
 from bench.node import is_ready
 from mufakat_server.raft.storage.reading import read_directory
 from tests.cluster.servers import Servers
-from tests.cluster.tools import COMMAND, wait_until
+from tests.cluster.tools import wait_until
 from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
-nightly = pytest.mark.nightly
 
 RELEASE = "8ea5b5b5"
 NODES = ("n1", "n2", "n3")
-
-
-@pytest.fixture(scope="module")
-def commands(tmp_path_factory):
-    """The `mufakat` commands of 0.2.0 and of this code."""
-    check_out(RELEASE, code := tmp_path_factory.mktemp("release") / "code")
-    return {"old": command_of(code), "new": COMMAND}
 
 
 @pytest.fixture
@@ -32,9 +24,10 @@ def servers(tmp_path):
 
 
 @pytest.fixture
-def without_identity(servers, commands):
+def without_identity(servers, tmp_path):
     """n1 and n2 run 0.2.0 and hold the message "first". n3 has never run."""
-    servers.start("n1", "n2", command=commands["old"])
+    check_out(RELEASE, code := tmp_path / "release")
+    servers.start("n1", "n2", command=command_of(code))
     servers.wait_ready("n1", "n2")
     wait_bound(servers, "n1", "n2")
     send(servers, "n1", "first")
@@ -66,13 +59,11 @@ def wait_bound(servers, *ids):
 
 
 def has_survivor_met_leader(servers):
-    """This code rejects the leader of another group. 0.2.0 may accept its heartbeats."""
     try:
         found = status(servers, "n1")
     except ConnectionError:
         return False
-    is_informed = found["heard_commit_index"] >= status(servers, "n2")["commit_index"]
-    return is_informed or "different group identity" in found["not_ready_reason"]
+    return "different group identity" in found["not_ready_reason"]
 
 
 def check_one_group(servers, sent):
@@ -90,24 +81,21 @@ def check_one_group(servers, sent):
 
 
 @pytest.mark.usefixtures("without_identity")
-@pytest.mark.parametrize("upgraded", [("n1", "n2"), pytest.param(("n1",), marks=nightly)], ids="+".join)
-def test_a_group_without_an_identity_is_upgraded_and_gets_its_third_node(servers, upgraded):
-    for id in upgraded:
-        servers.kill(id)
-        servers.start(id)
-        servers.wait_ready(id)
-        send(servers, id, id)
+def test_a_group_without_an_identity_is_upgraded_and_gets_its_third_node(servers):
+    servers.kill("n1", "n2")
+    servers.start("n1", "n2")
+    servers.wait_ready("n1", "n2")
+    send(servers, "n2", "second")
     assert group_ids(servers, "n1", "n2") == {None}
 
     servers.start("n3")
 
-    check_one_group(servers, ["first", *upgraded])
+    check_one_group(servers, ["first", "second"])
 
 
-@nightly
+@pytest.mark.nightly
 @pytest.mark.usefixtures("without_identity")
-@pytest.mark.parametrize("release", ["old", "new"])
-def test_a_survivor_without_an_identity_keeps_its_data_when_it_meets_a_new_group(servers, commands, release):
+def test_a_survivor_without_an_identity_keeps_its_data_when_it_meets_a_new_group(servers):
     servers.kill("n1")
     servers.wipe("n2")
     before = read_directory(servers.folder / "n1" / "queue")
@@ -120,7 +108,7 @@ def test_a_survivor_without_an_identity_keeps_its_data_when_it_meets_a_new_group
 
     # The second start also tests what the leader sends after a broken connection.
     for _ in range(2):
-        servers.start("n1", command=commands[release])
+        servers.start("n1")
         wait_until(lambda: has_survivor_met_leader(servers), what="the survivor has heard of the new group")
         send(servers, "n2", "other")
         assert not is_ready(servers.ports["n1"])
@@ -133,32 +121,3 @@ def test_a_survivor_without_an_identity_keeps_its_data_when_it_meets_a_new_group
     servers.start("n1")
     servers.wait_ready("n1")
     assert payloads(servers, "n1") == ["first"]
-
-
-@nightly
-@pytest.mark.parametrize("releases", ["old-new-old", "old-new-new", "new-old-old", "new-old-new", "new-new-old"])
-def test_a_first_start_with_mixed_releases_creates_one_group(servers, commands, releases):
-    """The follower has a long election timeout, so that the other founder writes the first entry."""
-    leader, follower, third = releases.split("-")
-    patient = ("env", "MUFAKAT_ELECTION_TIMEOUT_MIN_MS=3000", "MUFAKAT_ELECTION_TIMEOUT_MAX_MS=4000")
-    servers.start("n1", command=commands[leader])
-    servers.start("n2", command=(*patient, *commands[follower]))
-    servers.wait_ready("n1", "n2")
-    send(servers, "n2", "first")
-
-    servers.start("n3", command=commands[third])
-
-    check_one_group(servers, ["first"])
-
-
-@nightly
-@pytest.mark.parametrize("second", ["old", "new"])
-def test_mixed_releases_create_one_group_when_all_founders_are_needed(servers, commands, second):
-    servers.settings["bootstrap"] = "all"
-
-    for id, release in zip(NODES, ("old", second, "new"), strict=True):
-        servers.start(id, command=commands[release])
-    servers.wait_ready(*NODES)
-    send(servers, "n1", "first")
-
-    check_one_group(servers, ["first"])

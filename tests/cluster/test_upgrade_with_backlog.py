@@ -1,20 +1,18 @@
-"""Upgrades real nodes of a release while a backlog of large payloads waits, and rolls the upgrade back."""
+"""Upgrades real nodes of the last release while a backlog of large payloads waits, and rolls the upgrade back."""
 
 from dataclasses import replace
 
 import pytest
 
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.cluster.tools import COMMAND, NODES, ask, call, replicas_agree, running_cluster, wait_until
+from tests.released import NEWEST
 from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
-#: Each release and its log version.
-RELEASES = {"8ce8e026": 9, "8ea5b5b5": 14}
-#: The first log version that keeps payloads in files.
-PAYLOAD_FILES_VERSION = 14
 #: Each step sends this many messages of 10 kB. That is more than one snapshot interval and the retained log.
 STEP = 300
 SNAPSHOT_BYTES = 1 << 20
@@ -25,12 +23,11 @@ def text(number):
     return f"{number:010}" * 1000
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_neither_a_rolling_upgrade_nor_its_rollback_loses_a_payload(tmp_path, release):
-    check_out(release, released_code := tmp_path / "old")
+def test_neither_a_rolling_upgrade_nor_its_rollback_loses_a_payload(tmp_path):
+    check_out(NEWEST, released_code := tmp_path / "old")
     settings = [f"{name}={value}" for name, value in SETTINGS.items()]
     old_command = ("env", *settings, *command_of(released_code), "serve")
-    sent, had_files = [], RELEASES[release] >= PAYLOAD_FILES_VERSION
+    sent = []
 
     def send(node_id):
         for _ in range(STEP // 20):
@@ -54,20 +51,19 @@ def test_neither_a_rolling_upgrade_nor_its_rollback_loses_a_payload(tmp_path, re
     with running_cluster(tmp_path / "home", serve_command=old_command) as old:
         new_command = ("env", *settings, *COMMAND, "serve")
         new = replace(old, surroundings=replace(old.surroundings, serve_command=new_command))
-        wait_until(lambda: versions() == {RELEASES[release]})
+        wait_until(lambda: versions() == {FLOOR})
         for cluster in (new, old):
             for node_id in NODES[:2]:
                 restart(cluster, node_id)
             send(NODES[0])
-            assert versions() == {RELEASES[release]}
-            assert [size > 0 for size in payload_bytes()] == [had_files] * 3
+            assert versions() == {FLOOR}
+            assert min(payload_bytes()) > 0
 
         for node_id in NODES:
             restart(new, node_id)
         wait_until(lambda: versions() == {KNOWN})
-        # The change to payload files causes a snapshot. Without it, the latest payloads are only in the log.
-        in_log_bytes = SNAPSHOT_BYTES if had_files else 0
-        wait_until(lambda: min(payload_bytes()) > 10_000 * len(sent) - in_log_bytes)
+        # The latest payloads are only in the log.
+        wait_until(lambda: min(payload_bytes()) > 10_000 * len(sent) - SNAPSHOT_BYTES)
 
         assert replicas_agree(new.ports(), "queue")
         received, body = [], {"queue": "q", "max": 100, "visibility": 600}

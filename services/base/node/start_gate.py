@@ -1,7 +1,8 @@
 """Delays the requests for a Raft group until this node has caught up after its start (`raft.requests.startup_read`).
 
 Before an operation proposes a command, it may read local state, such as the attributes of a queue. That state may
-be stale just after a start. So the requests of all client protocols wait at this gate first.
+be stale just after a start. So the requests of all client protocols wait at this gate first. The same holds
+while the log version is below the floor (`services.base.replicated.floor`).
 
 The gate closes again while the node has no state, because it is installing a leader's snapshot.
 """

@@ -14,11 +14,10 @@ from mufakat_server.common.telemetry.metric_families import Row
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.administration import Administration
 from mufakat_server.raft.core.errors import ProposalRefused
-from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
-from mufakat_server.services.base.replicated.versions import AFTER_VERSION_0, RaiseVersion
+from mufakat_server.services.base.replicated.versions import RaiseVersion
 
 #: Interval at which a leader checks whether all members support a higher version. Starting nodes may wait for it.
 POLL_S = 0.05
@@ -39,8 +38,7 @@ async def raise_versions(node: Replica, admin: Administration) -> None:
     """Whenever this node leads, raises the log version to the highest one that all members support. Ends at the
     highest version of this node, because a log's version never falls."""
     while node.machine.version < node.machine.known or not node.status().admitted:
-        version = admin.version_to_raise()
-        if version is not None and (node.machine.version != VERSION_0 or version >= AFTER_VERSION_0):
+        if (version := admin.version_to_raise()) is not None:
             # The next check tries again.
             with suppress(ProposalRefused):
                 admin.raise_version(version, encode_command(RaiseVersion(version)))

@@ -20,6 +20,7 @@ from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyCon
 from .chunks import Record, chunks_of, records_in
 from .command import Command, CommandResult
 from .envelope import BATCH_OP, join_commands, unpack_command
+from .floor import FLOOR
 from .idempotency import LIMITS, NOT_DONE, REUSED, IdempotencyTable, result_of, stored_topic
 from .key_scopes import OUTDATED, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits, SetLimitsResult
@@ -138,6 +139,7 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
         begins: the version that the group's log began with.
     """
 
+    floor = FLOOR
     join = staticmethod(join_commands)
 
     def __init__(

@@ -36,7 +36,7 @@ from tests.chaos.upgrade.senders import COMMANDS, IN_PROCESS, QueueSetup, sends
 from tests.cluster.tools import COMMAND, Cluster, call, running_cluster, wait_until
 from tests.helpers import eventually
 from tests.library.adapters import addresses_of
-from tests.released import RELEASES
+from tests.released import NEWEST
 from tests.released.checkout import check_out, command_of
 
 #: The programs that do not consume a queue, with one entry for each instance.
@@ -145,7 +145,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.upgrade")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seed", type=int, default=None)
-    parser.add_argument("--release", choices=RELEASES, default="")
+    parser.add_argument("--release", choices=[NEWEST], default="")
     options = parser.parse_args()
     seed = random.randrange(1_000_000) if options.seed is None else options.seed
     interrupt_on_signals()

@@ -81,7 +81,7 @@ async def each_turn_until(predicate: Callable[[], Any]) -> None:
 class ListMachine:
     """A state machine that stores every command and returns the number of commands. A test may set `due_ms`."""
 
-    version = begins = known = FIRST_VERSION
+    version = begins = known = floor = FIRST_VERSION
     join = b"+".join
     payloads = None
     has_state = True

@@ -44,7 +44,7 @@ class AdmittingGroup(Group):
             directory=MEMORY_DIRECTORY,
             files=self.files[id],
             ask=lambda _, address, request: self.network.ask(id, address.removesuffix(":1"), request),
-            knows_group_ids=lambda peer: peer in self.nodes and peer not in self.earlier_version,
+            is_connected=lambda peer: peer in self.nodes and peer not in self.earlier_version,
             announce=lambda _: pytest.fail("no disk went back in time"),
         )
         if id in self.earlier_version:

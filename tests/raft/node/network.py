@@ -119,6 +119,9 @@ class MemoryTransport:
         """Returns 0, because each message arrives as a whole."""
         return 0
 
+    def is_refused(self, peer: NodeId) -> bool:
+        return False
+
     def is_backed_up(self, peer: NodeId) -> bool:
         return False
 

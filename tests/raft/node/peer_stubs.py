@@ -18,6 +18,7 @@ from mufakat_server.raft.core.types import Configuration, HardState
 from mufakat_server.raft.messaging.peer_messages import PeerMessage
 from mufakat_server.raft.messaging.queries import Queries
 from mufakat_server.raft.runtime.condition import Condition
+from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.codec import encode, encode_for, take_frame
 from mufakat_server.raft.transport.identity import NODE_HEADER, Identity
@@ -39,8 +40,9 @@ class StubNode:
         self.condition = Condition()
         self.config = SimpleNamespace(group="lock", replaces_empty=False)
         self.received: list[Any] = []
+        self.machine = SimpleNamespace(floor=FIRST_VERSION)
         self.core = Replica("a", CONFIGURATION, disk=Disk(HardState(3), entries(*[3] * 9))).core
-        self.join_responder = JoinResponder(self.config, self.core, None, None, None)
+        self.join_responder = JoinResponder(self.config, self.core, self.machine, None, None)
         self.peers = Queries(self.core, self.condition, None, None, lambda question: question + b"?")
         self.follow("c")
 
@@ -117,10 +119,9 @@ async def linked(
     link = PeerLink(
         peer="a",
         url=f"http://{host}:{port}",
-        headers=headers_of("b", "b1"),
         receivers={} if receiver is None else {"lock": receiver},
         is_trusted=lambda *_: True,
-        **options,
+        **{"headers": headers_of("b", "b1"), **options},
     )
     failures: list[BaseException] = []
     link.start(failures.append)

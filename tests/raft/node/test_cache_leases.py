@@ -10,6 +10,7 @@ from mufakat_server.raft.events import RESTORED_TOPIC
 from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.invalidations import Invalidations, pending_of
@@ -30,7 +31,7 @@ class CacheGroup(Group):
 
     def __init__(self) -> None:
         leases = {"lease_ms": LEASE_MS, "lease_drift_percent": 5}
-        super().__init__(machine=lambda: ReplicatedMachine(CacheMachine), core=leases)
+        super().__init__(machine=lambda: ReplicatedMachine(CacheMachine, begins=FLOOR), core=leases)
         self._coherence: dict[str, Coherence] = {}
 
     def attach(self, node: RaftNode) -> ServiceHooks:

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from mufakat_server.raft.admission.messages import TOO_OLD, WAIT, JoinReply, JoinRequest
+from mufakat_server.raft.admission.messages import WAIT, JoinRequest
 from mufakat_server.raft.core.admission_state import AdmissionState
 from mufakat_server.raft.core.errors import ConfigurationBusy
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
@@ -165,21 +165,6 @@ async def test_newly_elected_leader_defers_admission_instead_of_rejecting(leader
     reply = await leader.join_responder.answer(JoinRequest("b", incarnation, "b:1"))
 
     assert reply.verdict == WAIT
-
-
-async def test_no_new_group_is_created_while_a_node_of_fc3f489_has_data(group):
-    """Two of three nodes have lost their disks and run this release. The third has all data and runs `fc3f489`."""
-    group.bootstrap = "majority"
-    ask = group.network.ask
-
-    async def ask_all(sender: str, to: str, request: JoinRequest) -> JoinReply | None:
-        return JoinReply(TOO_OLD, 3, "a") if to == "a" else await ask(sender, to, request)
-
-    group.network.ask = ask_all
-    empty = [group.run(id) for id in ("b", "c")]
-
-    await eventually(lambda: all("a release that is too old" in node.condition.admission_problem for node in empty))
-    assert not any(node.condition.admitted for node in empty)
 
 
 # Adding and removing members

@@ -115,7 +115,7 @@ def earlier_release(id: str, frames: list[bytes]) -> web.Application:
 
 async def assert_reaches(link: client_module.PeerLink, receiver: Receiver, peers: Peers) -> None:
     """Asserts that the stream and the POST requests lead to the node of `peers`."""
-    await eventually(lambda: link.connected and peers.knows_group_ids("b"))
+    await eventually(lambda: link.connected and peers.has_stream_from("b"))
     link.send("lock", HEARTBEAT)
     link.flush()
     link.send("lock", VOTE)

@@ -10,7 +10,6 @@ from aiohttp.test_utils import TestClient, make_mocked_request
 from structlog.testing import capture_logs
 
 from mufakat_server.common.telemetry.logs import SparseLog
-from mufakat_server.common.wire import unpack
 from mufakat_server.raft.admission.cluster_id import ClusterId
 from mufakat_server.raft.admission.group_identity import (
     ANY_GROUP_ID,
@@ -18,14 +17,14 @@ from mufakat_server.raft.admission.group_identity import (
     given_group_id,
     restored_group_id,
 )
-from mufakat_server.raft.admission.messages import EMPTY, OTHER_GROUP_ID, WAIT, JoinRequest
+from mufakat_server.raft.admission.messages import EMPTY, OTHER_GROUP_ID, JoinRequest
 from mufakat_server.raft.admission.trust import does_reply_count
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
 from mufakat_server.raft.core.types import NO_NODE, Role, SnapshotMeta
 from mufakat_server.raft.messaging.peer_messages import SnapshotChunk
 from mufakat_server.raft.transport import routes, timeouts
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request, encode_chunk
-from mufakat_server.raft.transport.identity import CLUSTER_HEADER, GROUP_IDS_HEADER, KNOWN_HEADER
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, GROUP_IDS_HEADER
 from mufakat_server.raft.transport.peers import peer_url
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
@@ -112,16 +111,6 @@ async def test_non_member_may_request_admission_but_not_for_another_node(node, c
 
     assert decode_admission_reply(await own.read()).verdict == EMPTY
     assert (await ask_admission(client, headers_of("b", "b1"))).status == 400
-
-
-async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data(client):
-    """Otherwise a node of that release with an empty disk would create a second group."""
-    headers = headers_of("d", "d1")
-    del headers[GROUP_IDS_HEADER], headers[KNOWN_HEADER]
-
-    response = await ask_admission(client, headers)
-
-    assert unpack(await response.read()) == [WAIT, 3, "c", "h:3", ""]
 
 
 @pytest.mark.parametrize(("role", "answer"), [(Role.LEADER, b"what?"), (Role.FOLLOWER, b"")])

@@ -143,6 +143,7 @@ def wire() -> Wire:
 async def link(wire: Wire) -> PeerLink:
     groups = {"lock": Receiver(), "queue": Receiver()}
     link = PeerLink(peer="b", url="", headers={}, receivers=groups, is_trusted=lambda *_: True)
+    link.version.on_outgoing_stream({})
     link._stream = Stream(wire, ReceivedFrames().hear, on_writable=link.flush)
     return link
 

@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
 from mufakat_server.raft.core.messages import RequestVote
-from mufakat_server.raft.errors import MembershipRefused
+from mufakat_server.raft.errors import MembershipRefused, StillLoading
 from mufakat_server.raft.messaging.peer_messages import ADD, BIND, MemberChange
 from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION
@@ -30,12 +30,13 @@ class RaisedMachine(ListMachine):
 class VersionedGroup(AdmittingGroup):
     """A group in which `known` maps each node id to the highest log version that the node supports."""
 
-    def __init__(self) -> None:
+    def __init__(self, floor: int = FIRST_VERSION) -> None:
         super().__init__(machine=RaisedMachine)
+        self.floor = floor
         self.known = dict.fromkeys("abcd", NEXT)
 
     def attach(self, node: RaftNode):
-        node.machine.known = self.known[node.id]
+        node.machine.known, node.machine.floor = self.known[node.id], self.floor
         return super().attach(node)
 
 
@@ -159,14 +160,46 @@ async def test_learner_is_not_promoted_before_it_reports_a_sufficient_version(gr
     await eventually(lambda: "d" in leader.core.configuration.voters)
 
 
-async def test_group_at_the_first_version_admits_a_node_that_reports_no_version(group, leader):
-    """Releases from before log versions must keep working."""
-    group.known["d"] = FIRST_VERSION
-    leader.versions.reported = lambda member: None
-    await leader.membership.change(MemberChange(ADD, "d", "d:1"))
-    group.run("d", joins=True)
+# The floor
 
-    await eventually(lambda: "d" in leader.core.configuration.voters)
+
+@pytest.fixture
+async def floored():
+    """A group that serves only from version `NEXT`, and could use one more."""
+    async with VersionedGroup(floor=NEXT) as group:
+        group.known = dict.fromkeys("abcd", NEXT + 1)
+        yield group
+
+
+async def test_a_node_below_the_floor_is_not_ready_and_proposes_nothing(floored):
+    leader = await floored.found()
+    nodes, reason = floored.nodes.values(), f"has log version {FIRST_VERSION}, and this node serves only from"
+    await eventually(lambda: all(reason in node.status().not_ready_reason for node in nodes))
+    for node in nodes:
+        assert not node.is_current and not node.has_applied_term()
+        with pytest.raises(StillLoading, match=reason):
+            await node.propose(b"too early")
+
+    leader.versions.raise_to(NEXT + 1, b"raise")
+
+    await eventually(lambda: all(node.status().ready and node.has_applied_term() for node in nodes))
+    assert await leader.propose(b"in time") == 2
+
+
+@pytest.mark.parametrize(("silent", "version"), [(0, NEXT + 1), (1, NEXT), (2, None)])
+async def test_absent_members_support_the_floor_once_a_majority_has_reported_it(floored, silent, version):
+    leader = await floored.found()
+    reporting = [id for id in floored.ids if id != leader.id][silent:]
+    leader.versions.reported = lambda member: NEXT + 1 if member in reporting else None
+
+    assert leader.versions.to_raise() == version
+
+
+async def test_learners_do_not_count_towards_the_majority_for_the_floor(floored):
+    leader = await floored.found()
+    await leader.membership.change(MemberChange(ADD, "d", "d:1"))
+    leader.versions.reported = lambda member: NEXT if member == "d" else None
+
     assert leader.versions.to_raise() is None
 
 

@@ -15,7 +15,7 @@ from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.tools.offline import recovery
 from mufakat_server.services.tools.offline.disks import load_disk
 from tests.services.queue.backlog import backlog_of
-from tests.services.queue.lagging import COUNT, Group, delayed, hang, twin_of
+from tests.services.queue.lagging import COUNT, Group, delayed, twin_of
 
 pytestmark = pytest.mark.long
 
@@ -107,33 +107,6 @@ def test_an_empty_node_fetches_no_payload_from_a_node_of_an_earlier_group():
         world.until(lambda: backlog.replica(empty).status().ready, 30, "the node is ready")
 
         assert backlog.drain(at=empty) == [*map(twin_of, range(COUNT))]
-
-
-def test_a_node_takes_no_payload_from_an_empty_peer_that_supplies_its_old_files():
-    """An empty node of release 0.3.0 supplies the payloads of any file in its directory."""
-    with backlog_of(0) as backlog:
-        world = backlog.world
-        fill_with_twins(backlog)
-        keep_only_payload_files(backlog, "n3")
-        create_new_group(backlog, ("n1", "n2"))
-        backlog.sent = 0
-        backlog.fill(COUNT)
-        world.nodes["n3"].start()
-        world.until(lambda: world.nodes["n3"].context and world.nodes["n3"].context.nodes, 10, "n3 runs")
-        peer, supplied = backlog.replica("n3"), {}
-
-        async def serve_files(listed):
-            supplied.update(peer.payloads.files.read(listed))
-            return [supplied.get(key) for key, _ in listed]
-
-        with patch.object(peer.snapshotter, "receive", hang), patch.object(peer.payloads, "serve", serve_files):
-            world.until(lambda: backlog.on_disk("n1") and backlog.on_disk("n2"), 30, "payloads are on disk")
-            for name in ("n1", "n2"):
-                backlog.damage(name, 1)
-            peeked = backlog.ask("/queue/peek?queue=q&msg_id=1")
-
-        assert supplied == {1: f'"{twin_of(0)}"'.encode()}
-        assert peeked["reason"] == "storage_failed"
 
 
 def split_into_two_groups(backlog, *, retained_bytes):
