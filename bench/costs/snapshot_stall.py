@@ -26,6 +26,7 @@ from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.disk_queue import DiskQueue
 from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.limits import BATCH_MAX
@@ -56,7 +57,7 @@ def open_replica(directory: Path) -> RaftNode:
     )
     node = RaftNode(
         config,
-        machine=ReplicatedMachine(QueueMachine),
+        machine=ReplicatedMachine(QueueMachine, begins=FLOOR),
         storage=storage,
         disk=DiskQueue(storage, on_fatal=on_fatal, on_full=lambda full: node.disk_full(full), on_batch=float),
         recovered=recovered,
