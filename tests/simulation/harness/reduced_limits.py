@@ -4,6 +4,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from importlib import import_module
 from typing import Any
 from unittest.mock import patch
@@ -16,11 +17,14 @@ from mufakat_server.services.cache.local import change_feed, sharing
 from mufakat_server.services.protocols.redis.staging import changes as staging
 from mufakat_server.services.protocols.redis.writes import forwarder, writer
 from mufakat_server.services.simulation import sockets
+from mufakat_server.services.simulation.world import World
 from tests.simulation.harness.plan import Plan
 
 #: Used with the low-bandwidth fault `thin_lines`: the backlog at which heartbeats overtake other messages, and half
 #: the size of a socket's send buffer.
 THIN_BUFFER_BYTES = 500
+#: More pending proposals than any client of a run causes.
+AMPLE_PROPOSALS = 10_000
 #: Other modules import these limits by name, so each of them has its own copy.
 IMPORTED_LIMITS = ("LARGE_PAYLOAD_BYTES", "FETCH_BYTES_MAX", "SEGMENT_IDS")
 
@@ -39,6 +43,18 @@ def _payload_bounds(plan: Plan) -> Iterator[tuple[Any, str, float]]:
         yield import_module(f"mufakat_server.{module}"), name, value
         if name in IMPORTED_LIMITS:
             yield from ((each, name, value) for each in product if name in vars(each))
+
+
+@contextmanager
+def ample_proposals(world: World) -> Iterator[None]:
+    """Lifts the plan's `proposals_max` at the running nodes. A rejected ack would wait until its job times out."""
+    with ExitStack() as stack:
+        for context in filter(None, (node.context for node in world.nodes.values())):
+            stack.enter_context(patch.object(context.sharing, "_count_max", AMPLE_PROPOSALS))
+            for replica in context.nodes.values():
+                config = replace(replica.config, proposals_max=AMPLE_PROPOSALS)
+                stack.enter_context(patch.object(replica, "config", config))
+        yield
 
 
 @contextmanager

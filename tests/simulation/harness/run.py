@@ -42,6 +42,7 @@ from tests.simulation.checkers.node_invariants import NodeInvariants
 from tests.simulation.checkers.queue_history import Record as QueueRecord
 from tests.simulation.checkers.raft_invariants import CheckedGroup, replicas_checked
 from tests.simulation.checkers.resend_limit import entries_counted
+from tests.simulation.clients.bad_workers import JobClient, bad_workers_harm_no_others
 from tests.simulation.clients.cache_clients import CacheProbe
 from tests.simulation.clients.cache_scenarios import TRIALS as CACHE_TRIALS
 from tests.simulation.clients.client import Client
@@ -51,6 +52,7 @@ from tests.simulation.clients.collection_clients import (
     CollectionRecord,
     check_collections,
 )
+from tests.simulation.clients.library_clients import library_simulated
 from tests.simulation.clients.limit_clients import LIMIT_CLIENTS, LimitClient
 from tests.simulation.clients.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.clients.lock_scenarios import (
@@ -74,7 +76,7 @@ from tests.simulation.harness.nemesis import RESTART_S, STOP_US_MAX, Nemesis
 from tests.simulation.harness.operator import Operator
 from tests.simulation.harness.payloads import PayloadChecks
 from tests.simulation.harness.plan import MODES, Plan
-from tests.simulation.harness.reduced_limits import planned_bounds
+from tests.simulation.harness.reduced_limits import ample_proposals, planned_bounds
 from tests.simulation.harness.sharing import SharingDriver
 from tests.simulation.mixed.workload import Workload
 
@@ -161,6 +163,7 @@ class Run:
         self.schedules = ScheduleClient(self, "schedules")
         self.moves = MoveClient(self, "moves")
         self.payloads = PayloadChecks(self) if plan.payload_limits else None
+        self.jobs = JobClient(self, "jobs") if "queue" in plan.groups and not self.payloads else None
 
     def fail(self, text: str, error: BaseException | None = None) -> None:
         """Marks the run as failed. Only the first failure is kept."""
@@ -303,7 +306,8 @@ class Run:
         if "queue" in plan.groups:
             # Add them to `clients`, so that the run waits for their last requests before it checks the results.
             limited = [LimitClient(self, f"limited{number}") for number in range(LIMIT_CLIENTS)]
-            for client in (*([self.payloads.client] if self.payloads else [self.schedules, *limited]), self.moves):
+            others = [self.payloads.client] if self.payloads else [self.schedules, *limited, self.jobs]
+            for client in (*others, self.moves):
                 self.clients.append(client)
                 client.start()
 
@@ -366,12 +370,15 @@ class Run:
             within_s = CLEAR_S + self.schedules.clock_spread_s()
             self._until_told(self.schedules, self.schedules.is_kept, "each due time had its message", within_s)
             self._until_told(self.moves, self.moves.are_over, "all moves are over")
+            self._until_told(self.jobs, self.jobs.are_done, "the workers have run all jobs")
             drain = QueueClient(self, "drain")
             self._until_told(drain, lambda: queues_are_empty(drain), "all queues are empty")
             for trial in trials_of(drain):
                 self._until_told(drain, partial(trial, self, drain), trial.__name__)
             for trial in OWN_QUEUE_TRIALS:
                 self._until_told(probe, partial(trial, self, probe), trial.__name__)
+            with ample_proposals(self.world):
+                self._until_told(probe, partial(bad_workers_harm_no_others, self, probe), "bad workers are tried")
         if self.plan.collection_clients:
             collections = CollectionProbe(self, "redis probe")
             self._until_told(collections, collections.all_are_woken, "every node wakes its Redis clients")
@@ -530,7 +537,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
             run.mixed.applied() if run.mixed else nullcontext(),
             run.payloads.applied() if run.payloads else nullcontext(),
         ):
-            with run.limits.applied():
+            with run.limits.applied(), library_simulated(world) if run.jobs else nullcontext():
                 run.run()
             if not group:
                 run_lasting_faults(run)
