@@ -9,7 +9,6 @@ import mufakat.sync
 from mufakat_cli.queue import admin
 from mufakat_server.services.queue.moves import runner
 from mufakat_server.services.queue.sweeps import steps
-from mufakat_server.services.queue.sweeps.commands import StartSweep
 from tests.library.queue_tools import simulated
 
 
@@ -39,11 +38,9 @@ async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("since", [StartSweep.SINCE, 1_000], ids=["upgraded", "not upgraded"])
 @simulated
-async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, monkeypatch, caplog, since):
+async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, monkeypatch, caplog):
     monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
-    monkeypatch.setattr(StartSweep, "SINCE", since)
     queue = mk.queue("jobs")
     await queue.send_many(range(5))
     for message in await queue.take_many(5):

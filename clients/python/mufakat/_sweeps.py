@@ -7,14 +7,12 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._client_base import ClientBase
-from .errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable
+from .errors import OutcomeUnknown, Overloaded, Unavailable
 
 #: Called with the number of processed messages and the number of messages at the start.
 Progress = Callable[[int, int], object]
 
 POLL_SECONDS = 0.2
-#: Timeout for a cluster of an older release, which responds only at the end.
-BLOCKING_SECONDS_MAX = 600.0
 
 
 async def sweep(
@@ -25,12 +23,7 @@ async def sweep(
     Raises:
         OutcomeUnknown: the cluster stopped responding after the start.
     """
-    try:
-        answer = await client.calls.ask(operation, {**body, "background": True})
-    except MufakatError as error:
-        if error.reason != "bad_request" or "background" not in error.detail:
-            raise
-        return await client.calls.ask(operation, body, wait=BLOCKING_SECONDS_MAX)
+    answer = await client.calls.ask(operation, {**body, "background": True})
     if "sweep_id" not in answer:
         return answer
     del answer["count"]

@@ -131,10 +131,9 @@ def _schedule(fields: dict[str, Any]) -> Schedule:
         fields["last_outcome"],
         fields["fired_total"],
         fields["refused_total"],
-        # Older servers do not send these fields.
-        fields.get("skipped_total", 0),
-        fields.get("group"),
-        fields.get("dedup_id"),
+        fields["skipped_total"],
+        fields["group"],
+        fields["dedup_id"],
     )
 
 

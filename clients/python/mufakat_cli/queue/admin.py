@@ -9,10 +9,10 @@ import click
 
 from ..advice import suggest
 from ..connection import Cluster, with_cluster_and_json
-from ..errors import BadUsage, CommandFailed, Conflict, NotFound
+from ..errors import CommandFailed, Conflict, NotFound
 from ..output import confirm, note, visible, warn
 from ..values import value_of
-from .limits import RATES, ask_with_limits, rate_of
+from .limits import RATES, rate_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")
 #: The settings that can remove existing messages.
@@ -81,17 +81,12 @@ def _decoded(name: str, given: str) -> Any:
 
 def _configure(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> dict[str, Any]:
     wait = 0.0 if REMOVING.isdisjoint(changes) else COUNTING_SECONDS_MAX
-    return ask_with_limits(cluster, "queue.config", {"queue": queue, **changes}, wait)
+    return cluster.run(lambda client: client.ask("queue.config", {"queue": queue, **changes}, wait=wait))
 
 
 def _preview(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> str:
     """Describes what the settings would remove. Returns "" if they affect no message."""
-    try:
-        return _removals(_configure(cluster, queue, {**changes, "dry_run": True}))
-    except BadUsage as error:
-        if "dry_run" not in error.message:
-            raise
-        return "These settings may remove messages. This node's release cannot count them."
+    return _removals(_configure(cluster, queue, {**changes, "dry_run": True}))
 
 
 def _removals(response: Mapping[str, Any]) -> str:

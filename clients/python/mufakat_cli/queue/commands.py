@@ -17,7 +17,7 @@ import click
 from ..advice import suggest
 from ..commands import ServiceCommands
 from ..connection import Cluster, with_cluster, with_cluster_and_json
-from ..errors import CommandFailed, Conflict, NotFound
+from ..errors import Conflict, NotFound
 from ..listings import Cells, Page, limit_option, print_pages, ranked_pages
 from ..output import (
     NONE,
@@ -34,10 +34,10 @@ from ..output import (
 )
 from ..values import HELP, RAW_OPTION, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 from .admin import ADMINISTRATION, STATES, absent, stats_of
-from .limits import RATES, ask_with_limits, held_back, in_words, is_held_back, limit_of, rate_text
+from .limits import RATES, held_back, in_words, is_held_back, limit_of, rate_text
 from .moves import MOVES
 from .schedules import COMMANDS
-from .sets import find_held_back, source_from, take_as_response, with_set_options
+from .sets import find_held_back, source_from, with_set_options
 
 if TYPE_CHECKING:
     from mufakat.holds import Scope
@@ -242,7 +242,7 @@ def receive_command(
         check_raw_output(is_json=cluster.is_json)
     is_set = len(names) != 1 or is_strict
     if is_set:
-        response = cluster.run(lambda client: take_as_response(client, source, count, wait, visibility))
+        response = cluster.ask("queue.deq", wait=wait, max=count, visibility=visibility, **source.fields)
         if not response["ok"]:
             if queue := cluster.run(lambda client: find_held_back(client, source)):
                 raise held_back(queue, response)
@@ -281,7 +281,7 @@ def _receive_from(cluster: Cluster, queue: str, count: int, wait: float, visibil
     stats = stats_of(cluster, queue, response)
     if is_held_back(stats):
         raise held_back(stats, response)
-    if stats.get("held_up"):
+    if stats["held_up"]:
         raise NotFound(f"`{queue}` has messages, but each is blocked by its message group.", response)
     raise NotFound(f"`{queue}` has no ready messages.", response)
 
@@ -415,10 +415,7 @@ def nack_command(
             "Give the ID:RECEIPT that `receive` printed."
         )
     operation = "queue.reject" if is_dead else "queue.nack"
-    fields = {"delay": delay, "hold": hold, "reason": reason, **delivery}
-    response = ask_with_limits(
-        cluster, operation, {name: value for name, value in fields.items() if value is not None}
-    )
+    response = cluster.ask(operation, delay=delay, hold=hold, reason=reason, **delivery)
     _check_delivered((message,), response)
     cluster.print_response(response, lambda: None)
 
@@ -554,8 +551,7 @@ def exceptions_command(cluster: Cluster, queue: str, after: str | None, limit: i
 
     `-` means that the group follows the queue's setting. `set --group` changes an exception.
     """
-    if "exceptions" not in stats_of(cluster, queue):
-        raise CommandFailed("This node's release has no delivery limits. Upgrade all nodes first.")
+    stats_of(cluster, queue)
 
     def cells_of(page: Page) -> Cells:
         rows = [
@@ -580,7 +576,7 @@ def _remarks(queue: dict[str, Any], sort: str | None) -> str:
         remarks.append(f"waiting for {seconds(queue['oldest_age_s'])}")
     if sort == "running" and queue["oldest_running_s"] is not None:
         remarks.append(f"running for {seconds(queue['oldest_running_s'])}")
-    if count := queue.get("dead_elsewhere"):
+    if count := queue["dead_elsewhere"]:
         remarks.append(f"{count} dead in {queue['settings']['dead_letter_queue']}")
     return ", ".join(remarks)
 

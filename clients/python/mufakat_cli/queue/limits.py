@@ -2,27 +2,20 @@
 
 import re
 from collections.abc import Mapping
-from functools import partial
 from math import isclose, isfinite
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from ..advice import suggest
-from ..connection import Cluster
 from ..errors import Conflict
 from ..output import NONE
-
-if TYPE_CHECKING:
-    from mufakat import Client
 
 #: The settings that accept a rate such as `100/m`.
 RATES = ("per_second", "group_per_second")
 #: The limits that last until an operator or the end of a hold removes them. The others only slow deliveries down.
 _STOPPING = frozenset({"paused", "hold", "group_paused", "group_hold"})
 
-#: The request fields that all nodes must support.
-_FIELDS = frozenset({*RATES, "concurrency", "burst", "group_concurrency", "group_burst", "group", "reset", "hold"})
 _UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _RATE = re.compile(r"((?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)(?:/([smhd]))?")
 #: The values of `limited_by`.
@@ -37,20 +30,6 @@ _WORDS = {
     "group_concurrency": "a message group's concurrency limit",
     "group_per_second": "a message group's rate limit",
 }
-
-
-def ask_with_limits(cluster: Cluster, operation: str, body: Mapping[str, Any], wait: float = 0.0) -> dict[str, Any]:
-    """Sends a request that may have fields of limits. If a node is too old for them, it fails quickly."""
-    # Imported late, so that `--help` stays fast.
-    from mufakat._connection.unsupported import ask_if_supported
-
-    async def ask(client: "Client") -> dict[str, Any]:
-        # An older node names the first field that it does not know.
-        if field := next((name for name in body if name in _FIELDS), None):
-            return await ask_if_supported(partial(client.calls.ask, wait=wait), operation, body, field)
-        return await client.ask(operation, body, wait=wait)
-
-    return cluster.run(ask)
 
 
 def rate_of(setting: str, text: str) -> float:
@@ -78,8 +57,7 @@ def in_words(limit: str) -> str:
 def limit_of(queue: Mapping[str, Any]) -> str | None:
     """Returns the limit that holds back the oldest ready message.
 
-    The order within a message group is no limit in this sense, unless the queue has other limits. Older nodes report
-    only a pause.
+    The order within a message group is no limit in this sense, unless the queue has other limits.
     """
     if queue["ready"] and queue.get("settings", {}).get("paused"):
         return "paused"

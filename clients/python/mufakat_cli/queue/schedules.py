@@ -67,10 +67,8 @@ def unschedule_command(cluster: Cluster, name: str) -> None:
 @click.option("--after", metavar="NAME", help="Start after this name.")
 @limit_option()
 @with_cluster_and_json
-def schedules_command(cluster: Cluster, limit: int | None, *, failing: bool, **filters: Any) -> None:
+def schedules_command(cluster: Cluster, limit: int | None, **filters: Any) -> None:
     """List the schedules, with their next due time and the outcome of their last run."""
-    # Older releases reject the field, so it is sent only if it is true.
-    filters["failing"] = failing or None
     pages = cluster.pages("queue.schedules", "schedules", limit, page_max=PAGE_MAX, **filters)
 
     def cells_of(page: Page) -> Cells:
@@ -91,7 +89,7 @@ def schedules_command(cluster: Cluster, limit: int | None, *, failing: bool, **f
 
 
 def _outcome(schedule: dict[str, Any]) -> str:
-    outcome, skipped = schedule["last_outcome"] or NONE, schedule.get("skipped_total")
+    outcome, skipped = schedule["last_outcome"] or NONE, schedule["skipped_total"]
     return f"{outcome} ({skipped:,} skipped in total)" if skipped else outcome
 
 

@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ..connection import PAGE_MAX
-from ..output import as_json
 from .limits import is_held_back, is_stopped
 
 if TYPE_CHECKING:
-    from mufakat import Client, Message, Queues
+    from mufakat import Client, Queues
     from mufakat.messages import Source
 
 
@@ -41,26 +40,8 @@ def source_from(names: Sequence[str], prefix: str | None, *, is_strict: bool) ->
     return Source(unique, prefix or "", is_strict)
 
 
-def queues_of(client: "Client", source: "Source", **options: Any) -> "Queues":
-    return client.queues(source.names or None, prefix=source.prefix or None, strict=source.strict, **options)
-
-
-async def take_as_response(
-    client: "Client", source: "Source", count: int, wait: float, visibility: float | None
-) -> dict[str, Any]:
-    """Receives messages through the library, which also supports older nodes. Returns them as `queue.deq` does."""
-    messages = await queues_of(client, source, visibility=visibility).take_many(count, wait=wait)
-    status = {"ok": True} if messages else {"ok": False, "reason": "empty"}
-    if count > 1:
-        return {**status, "messages": [*map(_fields_of, messages)]}
-    return status | (_fields_of(messages[0]) if messages else {"msg_id": None, "payload": None})
-
-
-def _fields_of(message: "Message[Any]") -> dict[str, Any]:
-    fields = {"msg_id": message.id, "payload": as_json(message.payload), "receipt": message._receipt}
-    optional = {"visibility": message._reported_visibility, "headers": message.headers, "suspect": message.is_suspect}
-    fields |= {"delivery": message.delivery, "queue": message.queue}
-    return fields | {name: value for name, value in optional.items() if value}
+def queues_of(client: "Client", source: "Source") -> "Queues":
+    return client.queues(source.names or None, prefix=source.prefix or None, strict=source.strict)
 
 
 async def find_held_back(client: "Client", source: "Source") -> Mapping[str, Any] | None:
