@@ -397,17 +397,18 @@ def ack_batch_of(messages: list[str | AckItem]) -> AckBatch:
     return AckBatch(tuple((message_id_of(item.msg_id), item.receipt) for item in items))
 
 
-def nack_of(body: NackBody, reason: str) -> Nack:
+def nack_of(body: NackBody) -> Nack:
     if body.hold and not body.delay:
         raise bad_request("The field `hold` needs a `delay`, which is its duration.")
     delay_ms = milliseconds(body.delay)
-    return Nack(message_id_of(body.msg_id), body.receipt, delay_ms, body.unseen, reason, body.hold or "")
+    return Nack(message_id_of(body.msg_id), body.receipt, delay_ms, body.unseen, body.reason or "", body.hold or "")
 
 
-def reject_of(body: RejectBody, reason: str) -> Reject:
+def reject_of(body: RejectBody) -> Reject:
     if bool(body.hold) != bool(body.delay):
         raise bad_request("Give both of the fields `hold` and `delay`, or neither. The hold lasts for `delay`.")
-    return Reject(message_id_of(body.msg_id), body.receipt, reason, body.hold or "", milliseconds(body.delay))
+    delay_ms = milliseconds(body.delay)
+    return Reject(message_id_of(body.msg_id), body.receipt, body.reason or "", body.hold or "", delay_ms)
 
 
 def cancel_of(body: CancelBody) -> Cancel:

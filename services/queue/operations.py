@@ -147,7 +147,7 @@ async def deq(
     A message that is not acknowledged in that time is redelivered. With `queues` or `prefix`, the queues that have
     ready messages take turns.
     """
-    source, visibility_ms = await _checked_source(call, body), bodies.milliseconds(body.visibility)
+    source, visibility_ms = _checked_source(call, body), bodies.milliseconds(body.visibility)
     command = dequeue_of(
         call, source, body.max, visibility_ms, body.consumer, waits=body.wait > 0, several=body.several_per_group
     )
@@ -177,7 +177,7 @@ async def consume_on(call: Call[QueueMachine], body: bodies.ConsumeBody) -> Asyn
     acknowledge, requeue or extend each message, through any node. If the connection breaks, its unacknowledged
     messages are requeued after one second, unless the client extends them through another connection.
     """
-    source, visibility_ms = await _checked_source(call, body), bodies.milliseconds(body.visibility)
+    source, visibility_ms = _checked_source(call, body), bodies.milliseconds(body.visibility)
     async with aclosing(subscribe(call, source, visibility_ms, body.consumer)) as batches:
         async for messages in batches:
             count_deliveries(call, [(message.queue, message.delivery) for message in messages])
@@ -208,14 +208,11 @@ async def pop(call: Call[QueueMachine], body: bodies.PopBody) -> Popped | Empty 
     )
 
 
-async def _checked_source(call: Call[QueueMachine], body: bodies.DeqBody | bodies.ConsumeBody) -> Source:
+def _checked_source(call: Call[QueueMachine], body: bodies.DeqBody | bodies.ConsumeBody) -> Source:
     name_bytes_max = call.context.settings.name_bytes_max
     source = bodies.source_in(body, name_bytes_max)
     if body.consumer is not None:
         check_name(body.consumer, "consumer", name_bytes_max)
-    if not isinstance(source, str):
-        # Report older nodes now, and not when the first message arrives.
-        await _check_supported(call, commands.DequeueFromSet.SINCE)
     return source
 
 
@@ -284,7 +281,7 @@ async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | N
     The default backoff is 0, 1, 2, 4 seconds and so on, up to 300. The message then goes ahead of the other messages
     with the same priority. With `hold`, its message group or its queue delivers nothing during the `delay`.
     """
-    asked = bodies.nack_of(body, _reason_of(call, body))
+    asked = bodies.nack_of(body)
     command = fit_reason(call, asked)
     if body.delay is None and call.node().machine.version >= commands.Nack.FIELDS_SINCE["backs_off"]:
         # `asked` lacks the flag, so that a retry after an upgrade counts as the same request.
@@ -298,11 +295,10 @@ async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | N
 async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended | NotExtended | NotKept:
     """Extend the time to process a message, until `visibility` seconds from now.
 
-    The request fails if the message was cancelled. `last_attempt` is ignored until all nodes support it.
+    The request fails if the message was cancelled.
     """
-    is_known = call.node().machine.version >= commands.Extend.FIELDS_SINCE["last_attempt"]
     message_id, visibility_ms = bodies.message_id_of(body.msg_id), bodies.milliseconds(body.visibility)
-    command = commands.Extend(message_id, body.receipt, visibility_ms, body.last_attempt if is_known else None)
+    command = commands.Extend(message_id, body.receipt, visibility_ms, body.last_attempt)
     result = await _tracked(call, command)
     if body.consumed:
         attach_delivery(call, command)
@@ -312,14 +308,8 @@ async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended 
 @queue.answers("queue.reject", post("/queue/reject"), names=_DELIVERY, refuses=WRITE, example=_ONE)
 async def reject(call: Call[QueueMachine], body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
     """Turn a message into a dead letter immediately."""
-    asked = bodies.reject_of(body, _reason_of(call, body))
+    asked = bodies.reject_of(body)
     return to_answer(await _tracked(call, fit_reason(call, asked), asked), Rejected, NotCurrent)
-
-
-def _reason_of(call: Call[QueueMachine], body: bodies.NackBody | bodies.RejectBody) -> str:
-    """Returns the `reason` of the request. Returns "" if it has none, or if some node is too old for that field."""
-    is_known = call.node().machine.version >= commands.Nack.FIELDS_SINCE["reason"]
-    return body.reason if body.reason is not None and is_known else ""
 
 
 async def _tracked(call: Call[QueueMachine], command: DeliveryCommand, asked: Command | None = None) -> CommandResult:

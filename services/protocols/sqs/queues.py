@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.local.growth import check_declaration
 from mufakat_server.services.queue.local.retention import configure_audited
@@ -39,7 +38,6 @@ from .redrive import policy_of, target_and_count
 PAGE_MAX = 1_000
 TAGS_MAX = 50
 
-_ABOVE_ALL_IDS = (1 << 63) - 1
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,80}")
 _FIFO_NAME = re.compile(r"[A-Za-z0-9_-]{1,75}\.fifo")
 
@@ -117,25 +115,10 @@ def _is_same(attribute: str, has: str, wanted: str) -> bool:
 
 
 async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
-    name = queue_of_url(params.queue_url)
-    call.fingerprinted = Delete(name, force=True)
-    # In older log versions, messages can arrive during the delete. Remove them too, or the queue would survive.
-    command = Delete(name, force=True, before_id=_ABOVE_ALL_IDS)
-    node = call.node()
-    # A delete keeps the rules of the log version in which it starts, even if the version rises before its end.
-    version = node.machine.version
-    result = await run_sweep(call, command)
+    result = await run_sweep(call, Delete(queue_of_url(params.queue_url), force=True))
     check(result)
     if not result["deleted"]:
         raise no_such_queue()
-    # Such a delete can also miss a message that is moved here with its old id. The queue then survives, so
-    # repeat until it is gone. With the idempotency key, each repeat would only get the stored first result.
-    # If `result` is marked "replayed", the client has retried a completed request, which must not delete again.
-    call.key = None
-    while "replayed" not in result and version < SWEEP_SCOPE_SINCE and name in store_of(node).queues:
-        version = node.machine.version
-        result = await run_sweep(call, command)
-        check(result)
 
 
 async def purge_queue(call: SqsCall, params: shapes.PurgeQueue) -> None:
@@ -191,7 +174,7 @@ async def set_queue_attributes(call: SqsCall, params: shapes.SetQueueAttributes)
     check_queue_result(result)
     new_s = int(params.attributes.get("DelaySeconds", old_s))
     # Amazon applies the new delay of a FIFO queue to the messages that are already in it.
-    if new_s != old_s and queue.name.endswith(FIFO) and call.node().machine.version >= ChangeDelay.SINCE:
+    if new_s != old_s and queue.name.endswith(FIFO):
         check(await run_sweep(call, ChangeDelay(queue.name, old_s * 1_000, new_s * 1_000)))
 
 

@@ -14,7 +14,7 @@ from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.delivery.dequeuing import nothing_for
 from mufakat_server.services.queue.local.consuming import consume, consumer_args, count_deliveries
 from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.replicated.commands import Dequeue, Receive
+from mufakat_server.services.queue.replicated.commands import Receive
 from mufakat_server.services.queue.replicated.results import DeliveryResult, DequeueResult
 
 from . import headers, shapes
@@ -45,15 +45,14 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     is_fifo = queue.name.endswith(FIFO)
     attempt = params.receive_request_attempt_id if is_fifo else None
     check_id("ReceiveRequestAttemptId", attempt)
-    kind = Receive if call.node().machine.version >= Receive.SINCE else Dequeue
     # Use ReceiveRequestAttemptId as the idempotency key, so that a retry gets the same messages. Without it, a
     # retry is a new request, and the messages of a lost response are redelivered after their visibility timeout.
-    call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
-    if call.key is not None and kind is Receive:
-        # A retry may change the other parameters, so compare only its queue name with the first request. Add a suffix
-        # to the key, because an older release may have stored the plain key for a `Dequeue` command.
-        call.key, call.fingerprinted = f"{call.key}-{Receive.OP}", Receive(queue.name)
-    command = kind(
+    call.key = None
+    if attempt is not None:
+        digest = sha256(f"{queue.name} {attempt}".encode()).hexdigest()
+        # A retry may change the other parameters, so compare only its queue name with the first request.
+        call.key, call.fingerprinted = f"{digest}-{Receive.OP}", Receive(queue.name)
+    command = Receive(
         queue.name,
         count,
         visibility_ms_of(params.visibility_timeout),
@@ -79,7 +78,7 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     return shapes.ReceiveMessageResult(messages=messages or None)
 
 
-async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> DequeueResult:
+async def _consume_slice(call: SqsCall, command: Receive, wait_s: int) -> DequeueResult:
     """Waits up to `wait_s` for messages. Behind nginx, waits only for one slice of that time."""
     waited_s = call.waited_s()
     left_s = max(0.0, wait_s - (waited_s or 0.0))
@@ -94,7 +93,7 @@ async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> Dequeu
         return nothing_for(command)
 
 
-async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: float) -> DequeueResult:
+async def _consume_with_retries(call: SqsCall, command: Receive, wait_s: float) -> DequeueResult:
     """Waits up to `wait_s` for messages. Retries after a leader failure, since an error makes Celery workers exit.
 
     A failed attempt may have dequeued messages. They are redelivered after their visibility timeout.

@@ -113,7 +113,7 @@ async def _fire_due(
     proposals: list[asyncio.Task[bool]] = []
     while due and len(proposals) < PROPOSALS_MAX:
         firings = tuple([each async for each in in_slices(due_firings(due, now_ms, since_ms, times, is_full))])
-        headers = headers_of(due, firings) if node.machine.version >= Fire.FIELDS_SINCE["headers"] else ()
+        headers = headers_of(due, firings)
         del due[: len(firings)]
         proposals.append(asyncio.create_task(_try_propose(node, Fire(firings, now_ms + RETRY_MS, headers))))
         # Let other tasks run between two entries.

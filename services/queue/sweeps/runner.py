@@ -1,8 +1,7 @@
 """Proposes the steps of sweeps.
 
 A sweep is replicated, so the leader finishes it even if its client or its node is gone. A request that waits for the
-end also proposes steps, so it does not depend on the leader's polling. In log versions before `StartSweep`, only the
-request knows the next step.
+end also proposes steps, so it does not depend on the leader's polling.
 """
 
 import asyncio
@@ -12,19 +11,17 @@ from functools import partial
 
 from msgspec.structs import astuple
 
-from mufakat_server.common.api_error import bad_request
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError, Stopping
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import ResultT
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
-from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 
 from ..replica import store_of
 from ..replicated.commands import Delete, Purge, Redrive
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SweepResult
-from .commands import COUNTED, ContinueSweep, CountField, StartSweep, SweepStep, step_after
+from .commands import COUNTED, ContinueSweep, CountField, StartSweep, SweepStep
 from .state import SweepRecord
 
 #: How long a request retries one step, which covers an election, and the pause between the attempts.
@@ -48,35 +45,18 @@ async def run_sweep(call: Call[QueueMachine], step: SweepStep, *, background: bo
     With `background`, returns after the first step. The result then has a `sweep_id` if the sweep continues. A retry
     with the same idempotency key joins the sweep of the first attempt.
     """
-    node, counted = call.node(), COUNTED[type(step)]
-    if node.machine.version >= StartSweep.SINCE:
-        if isinstance(step, Purge):
-            await _wait_redrives(call, step.queue)
-        result = await call.replicate_at(node, StartSweep(step.OP, astuple(step)), step)
-    elif background:
-        # Older releases reject the field with the same status, so a client needs only one fallback.
-        raise bad_request("The field `background` is available when all nodes are upgraded. Omit it until then.")
-    else:
-        result = await call.replicate(step)
-    if "sweep_id" in result:
-        return result if background else await _wait_end(node, result.copy(), counted)
-    number = 0
-    while result.get("more"):
-        step, number, before = step_after(step, result), number + 1, result[counted]
-        result = await _retry(partial(call.replicate, step, step=number))
-        if result["ok"]:
-            result = result.copy()
-            result[counted] += before
-    return result
+    node = call.node()
+    if isinstance(step, Purge):
+        await _wait_redrives(call, step.queue)
+    result = await call.replicate_at(node, StartSweep(step.OP, astuple(step)), step)
+    if background or "sweep_id" not in result:
+        return result
+    return await _wait_end(node, result.copy(), COUNTED[type(step)])
 
 
 async def wait_old_deletes(call: Call[QueueMachine], name: str) -> None:
     """Waits for the deletes of a queue that have no scope. Their last step would erase the settings of the queue."""
-    node = call.node()
-    if StartSweep.SINCE <= node.machine.version < SWEEP_SCOPE_SINCE:
-        # Another node may just have started such a delete.
-        await call.linearizable()
-    for sweep in store_of(node).sweeps.of(name):
+    for sweep in store_of(call.node()).sweeps.of(name):
         if isinstance(sweep.next_step, Delete) and not sweep.has_scope:
             await _wait_earlier(call, sweep)
 

@@ -67,14 +67,6 @@ async def test_invalid_request_is_rejected_and_not_replicated(served, path, body
     assert served.node.applied == []
 
 
-@pytest.mark.parametrize(("path", "body"), [("cancel", {"msg_ids": ["1"]}), ("enq", {"value": 1, "group": "a"})])
-async def test_new_feature_is_rejected_until_all_nodes_are_upgraded(not_upgraded, path, body):
-    """Older nodes would stop at the unknown log entry."""
-    status, answer = await not_upgraded.post(path, body)
-
-    assert (status, answer["reason"]) == (503, "not_ready")
-
-
 @pytest.mark.parametrize(
     ("path", "body", "status", "detail"),
     [

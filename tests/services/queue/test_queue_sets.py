@@ -112,10 +112,3 @@ async def test_list_that_is_evicted_during_the_request_is_written_again(served, 
 )
 async def test_invalid_source_is_rejected(served, body):
     assert (await served.post("deq", body))[0] == 400
-
-
-@both_kinds
-async def test_set_is_rejected_at_once_while_a_member_is_older(not_upgraded, source):
-    status, answer = await not_upgraded.post("deq", {**source, "wait": 30})
-
-    assert (status, answer["reason"]) == (503, "not_ready")

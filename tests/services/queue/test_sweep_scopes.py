@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import astuple
 
-from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import (
@@ -223,14 +224,13 @@ def test_delete_of_log_version_9_resets_the_settings_in_its_last_step(queue, las
     assert (finish(queue).queues["q"].settings, ready(queue, "q")) == (QueueSettings(), [b"newer"])
 
 
-@pytest.mark.parametrize("versions", [(9, 9), (9, 10), (10, 10)], ids=str)
-async def test_settings_survive_a_background_delete(not_upgraded, versions):
+@pytest.mark.parametrize("started_in", [9, KNOWN])
+async def test_settings_survive_a_background_delete(not_upgraded, started_in):
     served, log = not_upgraded, not_upgraded.node.log
-    log.apply(RaiseVersion(versions[0]))
-    await served.ok("config", {"queue": "q", "visibility": 7})
-    await served.ok("enq_batch", {"queue": "q", "messages": [{"value": n} for n in range(4)]})
-    await served.ok("delete", {"queue": "q", "background": True})
-    log.apply(RaiseVersion(versions[1]))
+    for command in (RaiseVersion(started_in), Configure("q", visibility_ms=7_000), *[Enqueue("q", b"1")] * 4):
+        log.apply(command)
+    assert "sweep_id" in served.node.apply(encode_command(StartSweep("delete", ("q",))))
+    served.upgrade()
 
     await served.ok("config", {"queue": "q", "paused": True})
     for _ in range(4):

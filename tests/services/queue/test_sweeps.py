@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
-from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.queue.replicated.commands import Configure, Purge
 from mufakat_server.services.queue.replicated.messages import READY
 from mufakat_server.services.queue.sweeps import apply, operations, runner, state, steps
@@ -85,12 +84,9 @@ def test_number_of_sweeps_is_bounded(queue, monkeypatch):
     assert [each.id for each in queue.machine.store.sweeps.all()] == [3]
 
 
-@pytest.mark.parametrize("version", [8, KNOWN])
 @pytest.mark.parametrize("error", [NoLeader, OutcomeUnknown])
-async def test_request_outlasts_a_failed_step(not_upgraded, monkeypatch, version, error):
+async def test_request_outlasts_a_failed_step(served, monkeypatch, error):
     """A retry gets the same count. Another request with the same key is rejected."""
-    served = not_upgraded
-    served.node.log.apply(RaiseVersion(version))
     await nine_dead(served)
     fail_second_proposal(served, monkeypatch, error)
 
@@ -101,16 +97,13 @@ async def test_request_outlasts_a_failed_step(not_upgraded, monkeypatch, version
     assert len((await served.ok("deq", {"queue": "q", "max": 20}))["messages"]) == 9
 
 
-@pytest.mark.parametrize("version", [8, KNOWN])
-async def test_half_done_purge_has_an_unknown_outcome_until_a_retry(not_upgraded, monkeypatch, version):
-    served = not_upgraded
-    served.node.log.apply(RaiseVersion(version))
+async def test_half_done_purge_has_an_unknown_outcome_until_a_retry(served, monkeypatch):
     await nine_dead(served)
     monkeypatch.setattr(runner, "RETRY_S_MAX", 0)
     fail_second_proposal(served, monkeypatch, NoLeader)
 
     assert (await served.post("purge", {"queue": "q"}, **KEY))[0] == 504
-    assert (await served.upgrade().ok("purge", {"queue": "q"}, **KEY))["purged"] == 9
+    assert (await served.ok("purge", {"queue": "q"}, **KEY))["purged"] == 9
 
 
 async def test_background_redrive_shows_its_progress_and_its_limit(served):

@@ -8,12 +8,9 @@ from typing import Any
 import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated.commands import Configure, Delete, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.commands import Configure, Delete, EnqueueBatch
 from tests.helpers import eventually
 from tests.services.protocols.sqs.server import Sqs, ask, client_of, code_of
-from tests.services.queue.server import queues
 
 
 async def attributes_of(sqs: Sqs, url: str, *names: str) -> dict[str, str]:
@@ -67,33 +64,6 @@ async def test_queue_is_deleted_despite_a_concurrent_send(sqs: Sqs, monkeypatch:
     monkeypatch.setattr(sqs.node, "apply", apply_and_send)
     await sqs.delete_queue(QueueUrl=url)
     assert await sqs.list_queues() == {}
-
-
-@pytest.mark.parametrize("last_version", [9, KNOWN])
-async def test_delete_of_log_version_9_removes_a_message_that_is_moved_in(
-    monkeypatch: pytest.MonkeyPatch, last_version: int
-) -> None:
-    monkeypatch.setattr("mufakat_server.services.queue.sweeps.steps.SWEEP_PER_ENTRY_MAX", 1)
-    async with queues() as served:
-        node, sqs = served.node, Sqs(served.client.port, served.node, served.host)
-        node.log.apply(RaiseVersion(9))
-        url = await sqs.queue()
-        for name in ("from", "jobs", "jobs", "jobs"):
-            node.log.apply(Enqueue(name, b"1"))
-        node.log.apply(Move("from", "jobs", 0, 1))
-        apply, proposed = node.apply, node.proposed
-
-        def apply_and_move(command: bytes) -> Any:
-            answer = apply(command)
-            if node.proposed == proposed + 1:
-                node.log.apply(MoveOn((Step(1, 0, 9),)))
-                node.log.apply(RaiseVersion(last_version))
-            return answer
-
-        monkeypatch.setattr(node, "apply", apply_and_move)
-        await sqs.delete_queue(QueueUrl=url)
-
-        assert await sqs.list_queues(QueueNamePrefix="jobs") == {}
 
 
 async def test_queue_that_is_created_during_a_delete_survives(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,18 +5,15 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
-from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.protocols.sqs import deliveries
 from mufakat_server.services.queue.local import consuming
 from mufakat_server.services.queue.local.parts import local_queues
 from mufakat_server.services.queue.replicated.commands import Dequeue, EnqueueBatch, Receive
 from tests.helpers import eventually
 from tests.services.protocols.sqs.documented.queues import redrive
-from tests.services.protocols.sqs.server import Sqs, code_of
+from tests.services.protocols.sqs.server import code_of
 from tests.services.queue.driver import Driver
-from tests.services.queue.server import queues
 
 RETRY = {"ReceiveRequestAttemptId": "attempt"}
 
@@ -195,18 +192,3 @@ async def test_short_poll_without_a_leader_fails_with_service_unavailable(sqs):
     sqs.node.unreadable = NoLeader()
 
     assert await code_of(sqs.received(url)) == "ServiceUnavailable"
-
-
-async def test_sqs_works_during_an_upgrade():
-    """Until all nodes are upgraded, a handle keeps the form that the older nodes can read."""
-    async with queues() as served:
-        served.node.apply(encode_command(RaiseVersion(7)))
-        sqs = Sqs(served.client.port, served.node, served.host)
-        url = await sqs.fifo_with("a1", "b1")
-        limit_in_flight(sqs, 1)
-
-        (message,) = await sqs.received(url, **RETRY)
-        assert (message["ReceiptHandle"], await sqs.bodies(url)) == ("1-1", [])
-        served.upgrade()
-        await sqs.delete_message(QueueUrl=url, ReceiptHandle="1-1")
-        assert await sqs.bodies(url, **RETRY) == ["b1"]
