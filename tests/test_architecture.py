@@ -352,6 +352,22 @@ def test_no_folder_of_the_queue_service_has_more_than_20_modules():
     assert {folder: size for folder, size in sizes.items() if size > 20} == {}
 
 
+def test_the_indexes_of_delivery_are_private():
+    """Then only that package can decide whether a message may be delivered."""
+    package, owner_of_fields = "services.queue.delivery", "services.queue.replicated.state"
+    public = [f"{package}.{each}" for each in ("dequeuing", "dispatcher", "moving", "queue_sets", "records", "views")]
+    outside = modules_in("services", but=(package, owner_of_fields))
+    private = re.compile(r"(queue|queues\[.*\])\.(lanes|groups|scopes)|dispatcher\.(limiter|group_turns|turns)")
+    users = [module for module in outside if any(within(name, "services.queue") for name in (module, *names(module)))]
+
+    assert offenders(outside, lambda name: within(name, package) and not within(name, *public)) == {}
+    assert [
+        f"{module}:{node.lineno}"
+        for module, node in walk(users)
+        if isinstance(node, ast.Attribute) and private.search(ast.unparse(node))
+    ] == []
+
+
 def component_of(module: str) -> list[str]:
     """Returns the package within which imports are relative, such as `raft` or `services.protocols.redis`."""
     parts = module.split(".")

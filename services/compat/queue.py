@@ -59,37 +59,30 @@ PLAIN = QueueSettings(
     dead_ttl_ms=0,
 )
 
-MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "payloads", "store", "turns"))
+MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "payloads", "store"))
 #: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
 STORE = Conversion(
     moved=("bytes", "calendar", "dead_bytes", "large_bytes", "messages", "next_id", "next_receipt", "time_ms"),
     replaced=(
         "changed_queues",
+        "dispatcher",
         "expiry_budget",
         "forget_at_ms",
         "idle",
-        "in_flight_max",
-        "limiter",
         "limits",
-        "offers",
         "queue_calendar",
         "queues",
-        "reopened",
         "version",
     ),
     unused=(
         "by_source",
         "bytes_by_source",
-        "changed_groups",
         "consumers",
         "dates",
-        "dead_letter_queues",
         "dedup_bytes",
         "garbage",
         "has_more_idle",
         "label_bytes",
-        "last_turn",
-        "lists",
         "moves",
         "popped",
         "queues_due",
@@ -172,7 +165,7 @@ class Version0QueueMachine(QueueMachine):
         self.advance(context)
         result = self._handlers[type(command)](context, command)
         self.store.changed_queues.clear()
-        self.store.announce_reopened(context)
+        self.store.dispatcher.finish(context)
         return result
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
@@ -184,6 +177,7 @@ class Version0QueueMachine(QueueMachine):
                 break
             life_cycle.on_due(store, context, message_id)
             context.spend(1)
+        store.dispatcher.finish(context)
         store.changed_queues.clear()
 
     def next_due_ms(self) -> int | None:

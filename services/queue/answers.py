@@ -8,7 +8,8 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from mufakat_server.services.base.api.answers import Answer, NotDone
 
-from .inspection.query_results import LimitName, MessageResult, StateName
+from .delivery.views import LimitName
+from .inspection.query_results import MessageResult, StateName
 from .replicated.results import DeliveryResult, DequeueResult
 
 

@@ -9,8 +9,7 @@ from mufakat_server.common.names import Name
 from mufakat_server.services.base.api.answers import Answer
 
 from .bodies import QUEUE_DEFAULT
-from .delivery.limiter import exception_of
-from .inspection.queries import held_for_s
+from .delivery.views import NO_EXCEPTION, exception_of, held_for_s, listed_groups
 from .replicated.limits import LIST_MAX
 from .replicated.state import Queue
 
@@ -40,12 +39,12 @@ class Exceptions(Answer, kw_only=True):
 
 
 def exceptions_of(queue: Queue | None, query: ExceptionsQuery, now_ms: int) -> Exceptions:
-    if queue is None or queue.scopes is None:
+    if queue is None:
         return Exceptions(exceptions=[], next=None)
-    groups, rows = list(islice(queue.scopes.listed.after(query.after), query.limit + 1)), []
+    groups, rows = list(islice(listed_groups(queue, query.after), query.limit + 1)), []
     for group in groups[: query.limit]:
         own, held_s = exception_of(queue, group), held_for_s(queue, group, now_ms)
         # A hold that has ended is forgotten only by the next log entry.
-        if held_s is not None or group in queue.scopes.exceptions:
+        if held_s is not None or own != NO_EXCEPTION:
             rows.append(ExceptionRow(group, own.concurrency, own.per_second, own.burst or None, own.paused, held_s))
     return Exceptions(exceptions=rows, next=groups[-2] if len(groups) > query.limit else None)

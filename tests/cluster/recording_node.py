@@ -6,8 +6,8 @@ import sys
 import time
 from pathlib import Path
 
-from mufakat_server.services.queue.delivery.dequeuing import Dequeuer
-from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.queue.delivery.dispatcher import Dispatcher
+from mufakat_server.services.queue.replicated.messages import IN_FLIGHT
 
 #: A file beside the data directory. A line has +1 or -1, the entry's time in ms, `time.monotonic()`, queue and group.
 FILE = "deliveries"
@@ -15,18 +15,15 @@ FILE = "deliveries"
 
 def record_deliveries() -> None:
     file = Path(os.environ["MUFAKAT_DATA_DIR"]).with_name(FILE).open("a", buffering=1)
-    deliver, end_delivery, groups = Dequeuer._deliver, QueueStore._end_delivery, {}
+    on_changed = Dispatcher.on_changed
 
-    def on_deliver(self, queue, message_id, message, *arguments):
-        groups[message_id] = message.group
-        file.write(f"1 {self._store.time_ms} {time.monotonic()} {queue.name} {message.group}\n")
-        return deliver(self, queue, message_id, message, *arguments)
+    def recorded(self, queue, message_id, old, new):
+        was_in_flight, is_in_flight = (each is not None and each.state == IN_FLIGHT for each in (old, new))
+        if change := is_in_flight - was_in_flight:
+            file.write(f"{change} {self._store.time_ms} {time.monotonic()} {queue.name} {(old or new).group}\n")
+        on_changed(self, queue, message_id, old, new)
 
-    def on_end(self, queue, message_id):
-        file.write(f"-1 {self.time_ms} {time.monotonic()} {queue.name} {groups.pop(message_id, '')}\n")
-        end_delivery(self, queue, message_id)
-
-    Dequeuer._deliver, QueueStore._end_delivery = on_deliver, on_end
+    Dispatcher.on_changed = recorded
 
 
 if __name__ == "__main__":

@@ -125,9 +125,9 @@ class NewMessages:
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
             if group and not new.delay_ms:
-                # Message groups become deliverable in the order of `changed_groups`, so
-                # add its group now, before `store.free` adds another group for a later message of this batch.
-                store.changed_groups[queue, group] = None
+                # Message groups become deliverable in the order of their changes, so
+                # note its group now, before `store.free` changes another group for a later message of this batch.
+                store.dispatcher.check_again(queue, group)
             if dedup_id and new.until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)
             elif dedup_id:

@@ -24,7 +24,7 @@ from mufakat_server.services.base.replicated.versions import (
     MAKING_ROOM_SINCE,
 )
 
-from ..delivery.limiter import exception_bytes
+from ..delivery.views import exception_bytes
 from ..replicated.commands import ReportDisk
 from ..replicated.events import DISK_TOPIC
 from ..replicated.expiry import choose_idle
@@ -41,7 +41,6 @@ from ..replicated.limits import (
     RESERVE_BYTES_MAX,
     RESERVE_BYTES_MIN,
     RESERVE_DIVISOR,
-    SQS_IN_FLIGHT_DEFAULT,
     TEXT_IDS_BYTES_MAX,
 )
 from ..replicated.results import ErrorResult, Limit
@@ -161,7 +160,7 @@ class Capacity:
         return None
 
     def check_exception(self, group: str) -> ErrorResult | None:
-        if self._store.limiter.exception_bytes + exception_bytes(group) <= EXCEPTION_BYTES_MAX:
+        if self._store.dispatcher.usage.exception_bytes + exception_bytes(group) <= EXCEPTION_BYTES_MAX:
             return None
         return quota(
             f"the exceptions of all queues would exceed the limit of {EXCEPTION_BYTES_MAX} bytes "
@@ -173,7 +172,7 @@ class Capacity:
         store, limit = self._store, self._limit
         growth = count * MESSAGE_OVERHEAD_BYTES + size
         # Only the memory limit counts the buckets. The loop below makes that distinction.
-        total = store.bytes + growth + store.limiter.bucket_bytes
+        total = store.bytes + growth + store.dispatcher.usage.bucket_bytes
         if total <= limit["bytes_max"] and total <= limit["disk_bytes_max"] and total <= limit["memory_bytes_max"]:
             return None
         if store.version < DISK_LIMIT_SINCE:
@@ -211,7 +210,7 @@ class Capacity:
 
     def _total_error(self, name: str) -> ErrorResult:
         others = f"dead letters use {self._store.dead_bytes} bytes"
-        if name == "memory_bytes_max" and (bucket_bytes := self._store.limiter.bucket_bytes):
+        if name == "memory_bytes_max" and (bucket_bytes := self._store.dispatcher.usage.bucket_bytes):
             others += f", and the rates and holds of message groups {bucket_bytes}"
         return quota(
             f"{TOTAL_EXCEEDED} {self._limit[name]} bytes ({others}); consume or purge messages, or raise `{name}` "
@@ -256,16 +255,10 @@ class Capacity:
         chosen = choose_idle(store, needed, kept=names) if store.version >= MAKING_ROOM_SINCE else []
         return chosen if len(chosen) == needed else None
 
-    def free_in_flight(self, queue: Queue, is_sqs: bool) -> int:
-        """Returns how many more messages of the queue may be in flight."""
-        if is_sqs and not self._limits.is_set("in_flight_per_queue_max"):
-            return SQS_IN_FLIGHT_DEFAULT - len(queue.in_flight)
-        return self._limit["in_flight_per_queue_max"] - len(queue.in_flight)
-
 
 def total_usage(store: QueueStore) -> dict[str, int]:
     """Returns the usage of the limits for all messages, by name."""
-    in_memory = store.bytes - store.large_bytes + store.limiter.bucket_bytes
+    in_memory = store.bytes - store.large_bytes + store.dispatcher.usage.bucket_bytes
     return {"disk_bytes_max": store.bytes, "memory_bytes_max": in_memory, "bytes_max": store.bytes}
 
 

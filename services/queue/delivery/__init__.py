@@ -1,1 +1,4 @@
-"""Decides which message is delivered next, and when."""
+"""Decides which message is delivered next, and when.
+
+Other code uses `dispatcher`, `dequeuing`, `moving`, `queue_sets`, `records` and `views`. The rest is private.
+"""

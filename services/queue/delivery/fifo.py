@@ -1,7 +1,7 @@
 """A FIFO of message ids with cheap point-in-time copies and lazy deletion.
 
 The ids are stored in append-only chunks, so a copy needs only the list of chunks and two indexes. If a message in
-the middle expires or is purged, its id remains as a *stale* id, which the caller of `pop` must skip. A chunk is
+the middle expires or is purged, its id remains as a *stale* id, which the caller must skip. A chunk is
 compacted when more than half of it is stale, so a caller never has to skip more than about one chunk of ids in a row.
 """
 
@@ -118,6 +118,14 @@ class Fifo:
             self._chunks.append(Chunk(before, ids[start : start + CHUNK_IDS]))
         self._greatest = ids[-1]
 
+    def first(self) -> int | None:
+        """Returns the first id, which may be stale, or None if the FIFO is empty."""
+        ids = self._chunks[0].ids
+        if self._head < len(ids):
+            return ids[self._head]
+        chunk = self._first()
+        return None if chunk is None else chunk.ids[0]
+
     def pop(self) -> int | None:
         """Removes and returns the first id, or None if the FIFO is empty."""
         chunk = self._first()
@@ -145,17 +153,26 @@ class Fifo:
         """Returns the data in small parts, so that the caller can free a discarded FIFO gradually."""
         return [*self._chunks, *self._out_of_order.parts.values()]
 
-    def note_removed(self, message_id: int, is_live: Callable[[int], bool]) -> None:
-        """Records that an id has become stale. Compacts its chunk if more than half of the chunk is stale."""
+    def remove(self, message_id: int, is_live: Callable[[int], bool]) -> None:
+        """Removes an id. If its message is gone, the id usually just becomes stale, which is cheaper."""
+        ids = self._chunks[0].ids
+        if self._head < len(ids) and ids[self._head] == message_id:
+            self._head += 1
+            if self._out_of_order.parts:
+                self._pop_out_of_order(message_id)
+            return
         chunk = self._pop_out_of_order(message_id) or self._chunk_of(message_id)
-        chunk.stale += 1
         is_first = chunk is self._chunks[0]
         head = self._head if is_first else 0
-        if 2 * chunk.stale <= len(chunk.ids) - head:
-            return
-        # Build a new list, because copies may share the old list.
-        chunk.ids = [each for each in chunk.ids[head:] if is_live(each)]
-        chunk.stale = 0
+        # Both branches build a new list, because copies may share the old list.
+        if is_live(message_id):
+            chunk.ids = chunk.ids[head:]
+            chunk.ids.remove(message_id)
+        else:
+            chunk.stale += 1
+            if 2 * chunk.stale <= len(chunk.ids) - head:
+                return
+            chunk.ids, chunk.stale = [each for each in chunk.ids[head:] if is_live(each)], 0
         if is_first:
             self._head = 0
         if not chunk.ids and chunk is not self._chunks[-1]:

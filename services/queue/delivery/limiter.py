@@ -5,10 +5,10 @@ while it is paused, held by a nack, at its concurrency, or out of tokens.
 
 | scope | effect while closed | opened by |
 |---|---|---|
-| queue | `QueueStore.deliverable` is 0 | `QueueStore.announce_ready` |
-| message group | it has no active message, so consumers never see it | `QueueStore.activate_groups` |
+| queue | `Dispatcher.deliverable` is 0 | `Dispatcher._announce` |
+| message group | it has no active message, so consumers never see it | `GroupTurns.activate` |
 
-A group can close while it has an active message, for example by a lower limit. So `life_cycle.take` checks it again.
+A group can close while it has an active message, for example by a lower limit. So its turn checks it again.
 
 Time opens a scope only through a timer, which exists only while a message waits for it. Any later entry forgets the
 buckets that are full again, so they need no entries of their own.
@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Any, Literal
 
+from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from mufakat_server.services.base.replicated.limits import text_bytes
@@ -57,18 +58,6 @@ def bucket_of(queue: Queue, group: str) -> Bucket:
     return (None if queue.scopes is None else queue.scopes.buckets.get(group)) or _FULL
 
 
-def obstacle_of(queue: Queue, group: str, now_ms: int, *, in_batch: bool = False) -> Obstacle | None:
-    """Returns what closes the scope, or None. `in_batch` ignores the concurrency, for `several_per_group`."""
-    limit, bucket = limit_of(queue, group), bucket_of(queue, group)
-    if limit.paused:
-        return "paused"
-    if bucket.held_until_ms > now_ms:
-        return "hold"
-    if limit.concurrency and not in_batch and queue.in_progress(group) >= limit.concurrency:
-        return "concurrency"
-    return None if bucket.tokens(limit, now_ms) else "per_second"
-
-
 def allowance_of(queue: Queue, now_ms: int) -> int:
     """Returns the number of deliveries that the queue's own scope allows now."""
     limit, bucket = limit_of(queue, QUEUE), bucket_of(queue, QUEUE)
@@ -83,6 +72,15 @@ def exception_bytes(group: str) -> int:
     return EXCEPTION_OVERHEAD_BYTES + text_bytes(group)
 
 
+class LimiterUsage(Struct):
+    """Totals over all queues. They are plain fields, because each log entry reads them."""
+
+    #: False until a queue gets a limit, an exception or a hold. Not replicated.
+    has_limits: bool = False
+    bucket_bytes: int = 0
+    exception_bytes: int = 0
+
+
 class Limiter:
     """Changes the buckets and exceptions of all queues. It adds a queue to `changed_queues` when it gets its first
     or loses its last, because such a queue is not idle."""
@@ -91,13 +89,33 @@ class Limiter:
         self._changed_queues = changed_queues
         #: Each bucket is in one of these, according to `is_blocking`.
         self.blocking, self.ending = BucketTimers(), BucketTimers()
-        #: Queue -> the position up to which its waiting messages were checked against new limits of the groups.
-        self.rechecks: dict[str, int] = {}
-        self.bucket_bytes = self.exception_bytes = 0
+        self.usage = LimiterUsage()
+
+    def scopes_of(self, queue: Queue) -> Scopes:
+        """Returns the queue's `scopes`, and creates them if necessary."""
+        if queue.scopes is None:
+            queue.scopes, self.usage.has_limits = Scopes(), True
+        return queue.scopes
+
+    def obstacle_of(self, queue: Queue, group: str, now_ms: int, *, in_batch: bool = False) -> Obstacle | None:
+        """Returns what closes the scope, or None. `in_batch` ignores the concurrency, for `several_per_group`."""
+        limit, bucket = limit_of(queue, group), bucket_of(queue, group)
+        if limit.paused:
+            return "paused"
+        if bucket.held_until_ms > now_ms:
+            return "hold"
+        if limit.concurrency and not in_batch and self._places_taken(queue, group) >= limit.concurrency:
+            return "concurrency"
+        return None if bucket.tokens(limit, now_ms) else "per_second"
+
+    def _places_taken(self, queue: Queue, group: str) -> int:
+        if group == QUEUE:
+            return len(queue.in_flight)
+        return 0 if queue.groups is None else queue.groups.in_progress(group)
 
     def admits(self, queue: Queue, group: str, now_ms: int) -> bool:
         """Call this if a message waits for the scope. Returns True if it is open. Sets a timer if time opens it."""
-        obstacle = obstacle_of(queue, group, now_ms)
+        obstacle = self.obstacle_of(queue, group, now_ms)
         if obstacle == "hold":
             bucket = bucket_of(queue, group)
             self._put(queue, replace(bucket, due_ms=bucket.held_until_ms, is_blocking=True))
@@ -135,10 +153,10 @@ class Limiter:
         self._put(queue, replace(bucket, due_ms=due_ms, held_until_ms=held_until_ms, is_blocking=False))
 
     def set_exception(self, queue: Queue, group: str, exception: GroupException) -> None:
-        scopes = queue.ensure_scopes()
+        scopes = self.scopes_of(queue)
         size = exception_bytes(group) * ((exception != NO_EXCEPTION) - (group in scopes.exceptions))
         scopes.exception_bytes += size
-        self.exception_bytes += size
+        self.usage.exception_bytes += size
         if exception == NO_EXCEPTION:
             scopes.exceptions.pop(group, None)
         else:
@@ -151,14 +169,13 @@ class Limiter:
         scopes, queue.scopes = queue.scopes, None
         if scopes is None:
             return []
-        self.bucket_bytes -= scopes.bucket_bytes
-        self.exception_bytes -= scopes.exception_bytes
-        self.rechecks.pop(queue.name, None)
+        self.usage.bucket_bytes -= scopes.bucket_bytes
+        self.usage.exception_bytes -= scopes.exception_bytes
         timers = (*self.blocking.take_parts(queue.name), *self.ending.take_parts(queue.name))
         return [*timers, *scopes.buckets.take_parts(), *scopes.listed.take_parts(), scopes.exceptions]
 
     def _put(self, queue: Queue, bucket: Bucket) -> None:
-        scopes, before = queue.ensure_scopes(), bucket_of(queue, bucket.group)
+        scopes, before = self.scopes_of(queue), bucket_of(queue, bucket.group)
         if bucket == before:
             return
         if before is _FULL:
@@ -185,36 +202,31 @@ class Limiter:
         if scopes.bucket_bytes in (0, -size):
             self._changed_queues[queue] = None
         scopes.bucket_bytes += size
-        self.bucket_bytes += size
+        self.usage.bucket_bytes += size
 
     # Snapshots
 
     def records(self, queue: Queue, scopes: Scopes) -> Iterator[list[Any]]:
         """Copies the state of the queue now, and returns its records.
 
-        They are `["scopes", queue, position of its recheck or nil]`, `["exceptions", queue, [[group, fields...]...]]`
-        and `["buckets", queue, [[fields...]...]]`.
+        They are `["exceptions", queue, [[group, fields...]...]]` and `["buckets", queue, [[fields...]...]]`.
         """
         name, exceptions = queue.name, scopes.exceptions.copy()
         buckets = [*self.blocking.of(name), *self.ending.of(name)]
         rows = ([group, *astuple(exceptions[group])] for group in [*scopes.listed] if group in exceptions)
         return chain(
-            [["scopes", name, self.rechecks.get(name)]],
             _in_records("exceptions", name, rows),
             _in_records("buckets", name, ([*astuple(each)] for each in buckets)),
         )
 
     def restore(self, queue: Queue, record: list[Any]) -> None:
-        kind, name, content = record
-        queue.ensure_scopes()
+        kind, _, content = record
         if kind == "exceptions":
             for group, *fields in content:
                 self.set_exception(queue, group, GroupException(*fields))
-        elif kind == "buckets":
+        else:
             for due_ms, _, *fields in content:
                 self._put(queue, Bucket(due_ms, queue.name, *fields))
-        elif content is not None:
-            self.rechecks[name] = content
 
 
 def _update_listed(scopes: Scopes, group: str) -> None:

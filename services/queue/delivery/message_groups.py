@@ -1,9 +1,6 @@
-"""Message groups, as in SQS FIFO queues: each delivers its messages one at a time, in order.
+"""The index of a queue's message groups: their ready messages, and how many of their messages are *in progress*.
 
-The queue offers consumers only one message of each message group: the *active* message. The others wait here,
-sorted by position. The next message becomes active when the message group has no message *in progress* (in flight,
-or waiting for a retry). So message groups take turns regardless of their size, and a failing message blocks only
-its own message group. Delivery limits can activate the next message earlier or later (`limiter`).
+A message is in progress while it is in flight or waits for a retry. The module `group_turns` has the rules.
 
 The *position* of a message is its sort key, normally its id. A requeued dead letter, or a message moved from another
 queue, gets a new position at the end. A message that was enqueued with a delay does not block later messages, unless
@@ -45,7 +42,7 @@ class MessageGroup(Struct, gc=False):
 
 
 class MessageGroups:
-    """The message groups of one queue. The queue calls `enter` and `leave` at each state change of their messages."""
+    """The message groups of one queue. `enter` and `leave` follow each state change of their messages."""
 
     __slots__ = ("_ids", "_in_progress", "_ready", "_unsorted", "_waiting")
 
@@ -75,17 +72,15 @@ class MessageGroups:
         if message.state == READY:
             if message.details.position:
                 self._ids[message.details.position] = message_id
-            self.enter_ready(group, message.details.position or message_id)
+            position = message.details.position or message_id
+            self._unsorted.add(position)
+            if len(self._unsorted) > UNSORTED_MAX:
+                self._sort()
+            self._wait(group, position)
         elif _is_in_progress(message):
             self._in_progress[group] = (self._in_progress.get(group) or 0) + 1
         elif message.state == DELAYED and message.details.keeps_position:
             self._wait(group, message_id)
-
-    def enter_ready(self, group: str, position: int) -> None:
-        self._unsorted.add(position)
-        if len(self._unsorted) > UNSORTED_MAX:
-            self._sort()
-        self._wait(group, position)
 
     def note_waiting(self, ids: Sequence[int]) -> None:
         """Registers waiting messages from a snapshot. `enter_all` later adds them to their message groups."""

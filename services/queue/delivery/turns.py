@@ -8,17 +8,19 @@ The answer depends only on replicated state. The *lines* in this module just avo
 builds the line of a set when it needs it, also for reads, and may discard it at any time.
 
 A line is updated only at its front. A queue that cannot deliver is removed when it reaches the front. It
-returns when the store offers it again (`offers`). So empty or paused queues and unused lines are free.
+returns when the dispatcher *offers* it again. So empty or paused queues and unused lines are free.
 """
 
 from collections import OrderedDict
+from collections.abc import Callable
 from heapq import heappop, heappush, heapreplace
 
 from mufakat_server.common.structures.prefix_table import PrefixTable
+from mufakat_server.common.structures.sorted_set import SortedSet
 
 from ..replicated.state import Queue
-from ..replicated.store import QueueStore
 from .queue_sets import QueueSet
+from .stored import Stored
 
 #: Maximum total size of the lines, in names. It exceeds the lists of the consumers of three nodes. A name takes up to
 #: 300 bytes, and an empty line as much as four names.
@@ -44,8 +46,18 @@ class Line:
 
 
 class Turns:
-    def __init__(self, store: QueueStore) -> None:
+    def __init__(self, store: Stored, available: Callable[[Queue, bool], int]) -> None:
         self._store = store
+        #: `Dispatcher.available`.
+        self._available = available
+        #: The number of the last turn of any queue. No other field is replicated.
+        self.last_turn = 0
+        #: The queues that may be able to deliver, twice: for a fast test, and for the search by prefix. A queue that
+        #: no set covers is added once, and then costs nothing.
+        self.offered: set[str] = set()
+        self._ordered: SortedSet[str] = SortedSet()
+        #: The offered queues that the lines have not seen yet.
+        self._new: set[str] = set()
         #: By `QueueSet.key`, least recently used first.
         self._lines: OrderedDict[str | bytes, Line] = OrderedDict()
         self._prefixes: PrefixTable[Line] = PrefixTable()
@@ -53,6 +65,25 @@ class Turns:
         self._absent: dict[str, set[Line]] = {}
         #: A list counts with all its names, and a prefix with those in its heap.
         self._size = 0
+
+    def offer(self, name: str) -> None:
+        if name not in self.offered:
+            self.offered.add(name)
+            self._ordered.add(name)
+            self._new.add(name)
+
+    def discard(self, name: str) -> None:
+        if name in self.offered:
+            self.offered.remove(name)
+            self._ordered.remove(name)
+            self._new.discard(name)
+
+    def take_turn(self, members: QueueSet) -> Queue | None:
+        """Like `next_queue`, but also sends that queue to the end of all lines."""
+        queue = self._front(self._line_of(members))
+        if queue is not None:
+            queue.turn = self.last_turn = self.last_turn + 1
+        return queue
 
     def next_queue(self, members: QueueSet) -> Queue | None:
         """Returns the queue that delivers next, or None if no queue of the set can deliver."""
@@ -73,7 +104,7 @@ class Turns:
         while heap:
             rank, name = heap[0]
             queue = store.queues.get(name)
-            if queue is None or store.available(queue) <= 0 or (is_prefix and name in store.dead_letter_queues):
+            if queue is None or self._available(queue, is_prefix) <= 0:
                 heappop(heap)
                 line.names.remove(name)
                 self._size -= is_prefix
@@ -85,7 +116,7 @@ class Turns:
         return None
 
     def _await_offer(self, line: Line, name: str) -> None:
-        self._store.offers.discard(name)
+        self.discard(name)
         if line.members.names:
             self._absent.setdefault(name, set()).add(line)
 
@@ -96,7 +127,7 @@ class Turns:
             heappush(line.heap, (line.rank_of(self._store.queues[name]), name))
 
     def _line_of(self, members: QueueSet) -> Line:
-        if self._store.offers.new:
+        if self._new:
             self._take_offers()
         line = self._lines.get(members.key)
         if line is None:
@@ -107,8 +138,7 @@ class Turns:
         return line
 
     def _take_offers(self) -> None:
-        offers = self._store.offers
-        new, offers.new = offers.new, set()
+        new, self._new = self._new, set()
         for name in new:
             for line in (*self._prefixes.matching(name), *self._absent.pop(name, ())):
                 self._enter(line, name)
@@ -119,7 +149,7 @@ class Turns:
         self._size += LINE_OVERHEAD_NAMES + len(members.names)
         if isinstance(members.key, str):
             self._prefixes.put(members.key, line)
-            for name in store.offers.ordered.begins_with(members.key):
+            for name in self._ordered.begins_with(members.key):
                 self._enter(line, name)
         for name in members.names:
             # A list may name a `dead_letter_queue`, whose offer a prefix has discarded.

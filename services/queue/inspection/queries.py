@@ -12,6 +12,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from heapq import heapify
+from itertools import starmap
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -21,7 +22,8 @@ from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, KNOW
 
 from ..admission.capacity import unset_max_bytes
 from ..admission.dead_letters import fullest
-from ..delivery.limiter import QUEUE, Obstacle, bucket_of, limit_of, obstacle_of
+from ..delivery import views
+from ..delivery.views import HELD_UP, LimitName
 from ..replicated.commands import Configure
 from ..replicated.limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
 from ..replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
@@ -30,7 +32,6 @@ from ..replicated.store import QueueStore
 from .query_results import (
     DescribeResult,
     FindResult,
-    LimitName,
     MessageResult,
     PeekResult,
     QueueResult,
@@ -46,18 +47,6 @@ UNCHECKED_MAX = 2_000
 TIMED_OUT = "it was not acknowledged in time"
 #: The state names in the API, indexed by `State`.
 STATES: tuple[StateName, ...] = ("ready", "delayed", "in_flight", "dead")
-
-#: The priority in the cursor of a held-up message. It is below all real priorities, so these messages come last.
-HELD_UP = -1
-
-#: A rate still counts as the limit of a queue for this long after a token has returned.
-JUST_EMPTY_MS = 50
-_OF_GROUP: dict[Obstacle, LimitName] = {
-    "paused": "group_paused",
-    "hold": "group_hold",
-    "concurrency": "group_concurrency",
-    "per_second": "group_per_second",
-}
 
 _CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
 
@@ -91,8 +80,7 @@ def rows(store: QueueStore, names: Iterable[str], now_ms: int, shown: Shown) -> 
 
 def deliverable(store: QueueStore, name: str) -> int:
     """Returns the number of messages that a dequeue from this queue would find."""
-    queue = store.queues.get(name)
-    return 0 if queue is None else store.deliverable(queue)
+    return store.dispatcher.deliverable(name)
 
 
 class Counts(NamedTuple):
@@ -159,26 +147,7 @@ def _seconds_since(time_ms: int | None, now_ms: int) -> float | None:
 def limited_by(store: QueueStore, queue: Queue, now_ms: int) -> LimitName | None:
     """Returns the limit that holds back the oldest ready message. Returns None if only consumers are missing."""
     oldest = _oldest_ready(store, queue)
-    if oldest is None:
-        return None
-    if obstacle := _recent_obstacle(queue, QUEUE, now_ms):
-        return obstacle
-    if len(queue.in_flight) >= store.in_flight_max:
-        return "in_flight_per_queue_max"
-    return (
-        _OF_GROUP[obstacle] if oldest.group and (obstacle := _recent_obstacle(queue, oldest.group, now_ms)) else None
-    )
-
-
-def _recent_obstacle(queue: Queue, group: str, now_ms: int) -> Obstacle | None:
-    """A high rate returns tokens faster than a consumer can ask, so a bucket that was just empty counts as empty."""
-    was_empty = not bucket_of(queue, group).tokens(limit_of(queue, group), now_ms - JUST_EMPTY_MS)
-    return obstacle_of(queue, group, now_ms) or ("per_second" if was_empty else None)
-
-
-def held_for_s(queue: Queue, group: str, now_ms: int) -> float | None:
-    """Returns the rest of the hold of a message group or of the queue (""), or None if it has no hold."""
-    return max(0, bucket_of(queue, group).held_until_ms - now_ms) / 1000 or None
+    return None if oldest is None else views.limit_on(store, queue, oldest.group, now_ms)
 
 
 def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
@@ -188,21 +157,16 @@ def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
 
 
 def _oldest_ready(store: QueueStore, queue: Queue) -> Message | None:
-    """Returns the message that has been ready longest, or None.
-
-    The result is an estimate: only the first messages of each priority and the first held-up message are checked. An
-    older message may be further back if it was requeued or belongs to a message group.
-    """
+    """Returns the message that has been ready longest, or None. The result is an estimate; see `oldest_ids`."""
     if not queue.ready:
         return None
-    heads = [head for lane in queue.lanes for head in lane.heads(store.messages.__contains__)]
-    if (held_up := queue.oldest_held_up()) is not None:
-        heads.append(held_up)
+    heads = views.oldest_ids(store, queue, with_held_up=True)
     return min((store.messages[head] for head in sorted(heads)), key=attrgetter("ready_ms"))
 
 
 def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> QueueResult:
     counters, dead_usage = queue.counters, fullest(store, queue, shown.version)
+    limits = views.limit_counts(queue, now_ms)
     return {
         "queue": queue.name,
         "ready": queue.ready,
@@ -214,9 +178,9 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
         "oldest_age_s": _seconds_since(oldest_ready_ms(store, queue), now_ms),
         "oldest_running_s": oldest_running_s(queue, now_ms),
         "limited_by": limited_by(store, queue, now_ms),
-        "held_for_s": None if queue.scopes is None else held_for_s(queue, QUEUE, now_ms),
-        "exceptions": 0 if queue.scopes is None else len(queue.scopes.exceptions),
-        "groups_waiting_for_rate": 0 if queue.scopes is None else queue.scopes.waiting_for_rate,
+        "held_for_s": limits.held_for_s,
+        "exceptions": limits.exceptions,
+        "groups_waiting_for_rate": limits.waiting_for_rate,
         "bytes": queue.shown_bytes,
         "dead_bytes": queue.dead_bytes,
         "dead_fullness": 0.0 if dead_usage is None else dead_usage.ratio,
@@ -379,31 +343,13 @@ def _needles(text: str) -> set[bytes]:
 def _cursors(queue: Queue, state: StateName, after: Cursor | None) -> Iterator[Cursor]:
     """Yields a cursor for each message in `state` that follows `after`. Do not change the queue while iterating."""
     if state == "ready":
-        yield from _ready(queue, after)
+        yield from starmap(Cursor, views.places(queue, after))
         return
     after_id = after.msg_id if after else 0
     if state == "in_flight":
         yield from map(Cursor, _above(after_id, queue.in_flight))
     else:
         yield from map(Cursor, (queue.dead if state == "dead" else queue.delayed).after(after_id))
-
-
-def _ready(queue: Queue, after: Cursor | None) -> Iterator[Cursor]:
-    for lane in queue.lanes:
-        returned, fresh = iter(lane.returned), iter(lane.fresh.copy())
-        if after is not None and lane.priority >= after.priority:
-            if lane.priority > after.priority:
-                continue
-            returned = lane.returned.after(after.msg_id) if after.requeued else iter(())
-            fresh = fresh if after.requeued else lane.fresh.copy().after(after.msg_id)
-        for message_id in returned:
-            yield Cursor(message_id, lane.priority, True)
-        for message_id in fresh:
-            yield Cursor(message_id, lane.priority)
-    if queue.groups is not None:
-        after_id = after.msg_id if after is not None and after.priority == HELD_UP else 0
-        for position in queue.groups.waiting.after(after_id):
-            yield Cursor(queue.groups.id_at(position), HELD_UP, position=position)
 
 
 def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:

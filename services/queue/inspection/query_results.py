@@ -4,13 +4,10 @@ from typing import Literal, NotRequired, TypedDict
 
 from mufakat_server.raft.payload_refs import PayloadRef
 
+from ..delivery.views import LimitName
+
 #: The name of a message's state in the API.
 StateName = Literal["ready", "in_flight", "delayed", "dead"]
-#: What can hold back a ready message, apart from missing consumers.
-LimitName = Literal[
-    "paused", "hold", "concurrency", "per_second", "in_flight_per_queue_max",
-    "group_paused", "group_hold", "group_concurrency", "group_per_second",
-]  # fmt: skip
 
 
 class SettingsResult(TypedDict):

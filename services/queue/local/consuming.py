@@ -174,7 +174,7 @@ async def ask(call: Call[QueueMachine], command: Take, original: Take | None = N
         return result
     if call.given_key is None:
         call.on_undelivered = local.undelivered.requeue
-    if isinstance(command, DequeueFromSet) and command.key in store_of(node).lists:
+    if isinstance(command, DequeueFromSet) and command.key in store_of(node).dispatcher.lists:
         result = await call.replicate_at(node, replace(command, names=()), original or command)
         if result.get("reason") == UNKNOWN_LIST:
             result = await call.replicate_at(node, command, original)

@@ -9,7 +9,7 @@ from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import Command
 
-from ..delivery.limiter import exception_bytes
+from ..delivery.views import exception_bytes, is_listed
 from ..replica import store_of
 from ..replicated.commands import Configure, ConfigureGroup, Nack, Reject
 from ..replicated.limits import QUEUE_OVERHEAD_BYTES
@@ -58,8 +58,7 @@ def _growth_bytes(store: QueueStore, change: Configure | ConfigureGroup) -> int:
     if isinstance(change, ConfigureGroup):
         if queue is None:
             return QUEUE_OVERHEAD_BYTES + exception_bytes(change.group)
-        is_known = queue.scopes is not None and change.group in queue.scopes.listed
-        return 0 if is_known or change.reset else exception_bytes(change.group)
+        return 0 if is_listed(queue, change.group) or change.reset else exception_bytes(change.group)
     labels = () if queue is None else queue.settings.labels
     new_queues = [name for name in (change.queue, change.dead_letter_queue) if name and name not in store.queues]
     label_bytes = labels_bytes(merged(labels, change.labels or ())) - labels_bytes(labels)

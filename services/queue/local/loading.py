@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from math import ceil
 
 from mufakat_server.common.api_error import ApiError
@@ -18,6 +18,7 @@ from mufakat_server.raft.payload_refs import Listed, PayloadRef, bytes_of
 from mufakat_server.services.base.api.errors import refused
 
 from ..delivery.queue_sets import QueueSet
+from ..delivery.views import upcoming
 from ..inspection.query_results import MessageResult
 from ..replica import QueueReplica
 from ..replicated.limits import DELIVERY_BYTES_MAX
@@ -93,7 +94,9 @@ class PayloadLoader:
 
     async def read_ahead_of_set(self, members: QueueSet, count: int) -> None:
         """Like `read_ahead`, for the next `count` messages of a set of queues."""
-        queues = self._node.machine.inner.turns.next_queues(members, 1 if members.is_strict else AHEAD_QUEUES_MAX + 1)
+        queues = self._node.machine.inner.store.dispatcher.next_queues(
+            members, 1 if members.is_strict else AHEAD_QUEUES_MAX + 1
+        )
         if len(queues) <= AHEAD_QUEUES_MAX:
             for queue in queues[:count]:
                 await self.read_ahead(queue.name, ceil(count / len(queues)))
@@ -134,12 +137,7 @@ class PayloadLoader:
     def _upcoming(self, name: str) -> Iterator[int]:
         """Yields the ids of the ready messages in about the order of their delivery, and some of removed messages."""
         queue = self._node.machine.inner.store.queues.get(name)
-        if queue is None or queue.settings.paused:
-            return
-        for lane in queue.lanes:
-            yield from chain(lane.returned, lane.fresh)
-        if queue.groups is not None:
-            yield from map(queue.groups.id_at, queue.groups.waiting.after(0))
+        return iter(()) if queue is None or queue.settings.paused else upcoming(queue)
 
     async def _fill(self, listed: list[Listed]) -> list[int]:
         found = await self._node.read_payloads(listed)

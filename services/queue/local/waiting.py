@@ -26,7 +26,6 @@ from mufakat_server.services.base.replicated.idempotency import stored_topic
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..delivery.queue_sets import Source
-from ..inspection.queries import deliverable
 from ..replica import store_of
 from ..replicated.events import READY_TOPIC
 from ..replicated.machine import QueueMachine
@@ -205,10 +204,10 @@ class WaitLists:
         if not (self._of_sets or name in self._of_queues) or not self._node.machine.has_state:
             return
         store = store_of(self._node)
-        for claims in range(self._claims.get(name, 0), deliverable(store, name)):
+        for claims in range(self._claims.get(name, 0), store.dispatcher.deliverable(name)):
             candidates = [self._of_queues.get(name)]
             # A queue with too many messages in flight is skipped by a set. Its own consumers get an error.
-            if self._of_sets and claims < store.available(store.queues[name]):
+            if self._of_sets and claims < store.dispatcher.available(store.queues[name]):
                 candidates += (self._of_lists.first(name), *self._prefixes_of(name))
             sleepers = [(number, each) for each in candidates if each and (number := each.asleep.first())]
             if not sleepers:
@@ -219,7 +218,7 @@ class WaitLists:
             self._wake(waiter)
 
     def _prefixes_of(self, name: str) -> list[WaitList]:
-        return [] if name in store_of(self._node).dead_letter_queues else self._of_prefixes.matching(name)
+        return [] if store_of(self._node).dispatcher.is_dead_letter_queue(name) else self._of_prefixes.matching(name)
 
     def _end_claim(self, waiter: Waiter) -> None:
         name, waiter.claim = waiter.claim, ""

@@ -20,8 +20,9 @@ from mufakat_server.common.telemetry.metric_families import GaugeFamily
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
 from mufakat_server.common.yielding import in_slices
 
+from ..delivery import views
+from ..delivery.views import LimitName
 from ..inspection import queries
-from ..inspection.query_results import LimitName
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 
@@ -198,11 +199,7 @@ def limit_of(store: QueueStore, queue: Queue, now_ms: int) -> LimitName | None:
 
     A stuck group of an ordinary queue is a fault of its consumers, which the alerts must not excuse.
     """
-    scopes = queue.scopes
-    may_be_closed = scopes is not None and (
-        scopes.bucket_bytes or scopes.exceptions or queue.in_flight or queue.held_up
-    )
-    if not (may_be_closed or queue.settings.paused or len(queue.in_flight) >= store.in_flight_max):
+    if not views.may_be_closed(store, queue):
         return None
     limit = queries.limited_by(store, queue, now_ms)
     return None if limit == "group_concurrency" and not _has_limits(queue) else limit
@@ -213,7 +210,7 @@ def _has_limits(queue: Queue) -> bool:
     is_set = (
         settings.concurrency or settings.per_second or settings.group_per_second or settings.group_concurrency != 1
     )
-    return bool(is_set or (queue.scopes is not None and queue.scopes.exceptions))
+    return bool(is_set or views.has_exceptions(queue))
 
 
 def _measure(store: QueueStore, queue: Queue, before: Seen | None, seen: Seen) -> tuple[float, ...]:

@@ -10,8 +10,6 @@ A move waits for a message group that is blocked by a message in flight. It can 
 priority. So it also moves a newer message, if that has got ahead of a message in its scope (see `scope`).
 """
 
-from collections.abc import Iterator
-
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -20,16 +18,16 @@ from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE, SCOP
 
 from ..admission import dead_letters
 from ..admission.capacity import Capacity, quota
-from ..replicated.life_cycle import requeued_before
+from ..delivery import moving
 from ..replicated.messages import NO_DETAILS, Details, Message
-from ..replicated.state import Lane, Queue
+from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .commands import CancelMove, CancelMoveResult, Move, MoveOn, MoveResult, Step
 from .scope import MoveScope
 from .state import MOVES_MAX, FailureReason, MoveRecord
 
-#: `(lane, id, message)`. A lane lists the ready ids of one priority. A message of a closed group has no lane.
-Head = tuple[Lane | None, int, Message]
+#: A message id and its record.
+Head = tuple[int, Message]
 
 
 def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Move) -> MoveResult:
@@ -93,11 +91,11 @@ def _run_step(store: QueueStore, context: ApplyContext, move: MoveRecord, count_
     for _ in range(count_max):
         head = _next_in_scope(store, queue, scope)
         if head is None:
-            store.activate_groups(context)
+            store.dispatcher.activate_groups(context)
             head = _next_in_scope(store, queue, scope)
         if head is None and scope.ready and not is_blocked(store, move):
             # Newer messages are ahead. Take the oldest, so that arrivals with a high priority cannot starve the move.
-            head = min(_heads(store, queue), key=lambda each: each[2].ready_ms, default=None)
+            head = min(moving.heads(store, queue), key=lambda each: each[1].ready_ms, default=None)
         if head is None or move.state != "running":
             break
         move = _transfer(store, context, queue, move, head)
@@ -112,8 +110,8 @@ def _run_counted_step(
     for _ in range(min(count_max, move.count - move.moved)):
         if queue.ready == queue.held_up:
             # All ready messages are blocked by message group order. Unblock those that are now first in their group.
-            store.activate_groups(context)
-        head = next(_heads(store, queue), None)
+            store.dispatcher.activate_groups(context)
+        head = next(moving.heads(store, queue), None)
         move = replace(move, state="completed") if head is None else _transfer(store, context, queue, move, head)
         if move.state != "running":
             return move
@@ -123,66 +121,27 @@ def _run_counted_step(
 def is_blocked(store: QueueStore, move: MoveRecord) -> bool:
     """Returns True if a running move cannot continue until a message group of its queue is free."""
     queue = store.queues.get(move.said.queue)
-    if move.state != "running" or queue is None or queue.groups is None or not queue.held_up:
+    if move.state != "running" or queue is None or (move.has_scope and queue.move_scope is None):
         return False
-    if _head_of_closed_group(store, queue) is not None:
-        return False
-    groups, scope = queue.groups, queue.move_scope
-    if scope is None:
-        return not move.has_scope and queue.ready == queue.held_up
-    if not 0 < scope.ready <= queue.held_up or scope.ready > groups.waiting.rank(scope.before_id):
-        return False
-    # All remaining messages are held up. If the group of the first has an active message, the move can take that.
-    first = store.messages.get(groups.id_at(groups.waiting.first() or 0))
-    group = None if first is None else groups.ready_of(first.group)
-    return group is None or not group.active
+    return moving.is_blocked(store, queue)
 
 
 def _next_in_scope(store: QueueStore, queue: Queue, scope: MoveScope) -> Head | None:
-    return next((each for each in _heads(store, queue) if scope.includes(*each[1:])), None)
-
-
-def _heads(store: QueueStore, queue: Queue) -> Iterator[Head]:
-    """Yields the next message to deliver of each priority, highest first."""
-    for lane in queue.lanes:
-        message_id = next(lane.heads(store.messages.__contains__), None)
-        if message_id is not None:
-            yield lane, message_id, store.messages[message_id]
-    if head := _head_of_closed_group(store, queue):
-        yield head
-
-
-def _head_of_closed_group(store: QueueStore, queue: Queue) -> Head | None:
-    """Returns the oldest held-up message if only a delivery limit holds it back. A move is not a delivery."""
-    message_id = None if queue.scopes is None else queue.oldest_held_up()
-    if message_id is None or queue.groups is None:
-        return None
-    message = store.messages[message_id]
-    ready = queue.groups.ready_of(message.group)
-    assert ready is not None, message_id
-    is_next = queue.groups.is_free(message.group, ready) and ready.first_waiting() == message.position(message_id)
-    return (None, message_id, message) if is_next else None
+    return next((each for each in moving.heads(store, queue) if scope.includes(*each)), None)
 
 
 def _transfer(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord, head: Head) -> MoveRecord:
     """Moves one message and returns the updated move. An expired message is dropped, as in a dequeue."""
     context.spend(1)
-    lane, message_id, message = head
-    if lane is not None and queue.scopes is not None and message.group and requeued_before(store, queue, *head[1:]):
-        lane.pop()
-        store.deactivate(queue, message_id, message)
+    message_id, message = head
+    if moving.maybe_withdraw(store, queue, message_id, message):
         return move
     if store.is_expired(queue, message):
-        if lane is not None:
-            lane.pop()
-        store.drop(queue, message_id, message)
-        queue.counters.expired += 1
+        store.expire(queue, message_id, message)
         return move
     to = _target_of(store, move.said.to, message)
     if not isinstance(to, Queue):
         return replace(move, state="failed", trouble=to)
-    if lane is not None:
-        lane.pop()
     ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
     store.transfer(context, queue, message_id, message, to, _kept(context, message, to), ttl_ms, context.time_ms)
     return replace(move, moved=move.moved + 1)

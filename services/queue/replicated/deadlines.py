@@ -26,7 +26,7 @@ Sorted = SortedSet[tuple[int, Id]]
 class DeadlineCalendar(Generic[Id]):
     """Deadlines by id. They are popped in the order of `(deadline, id)`."""
 
-    __slots__ = ("_far", "_far_numbers", "_horizon", "_near", "quiet_until_ms")
+    __slots__ = ("_far", "_far_numbers", "_first_far", "_horizon", "_near", "quiet_until_ms")
 
     def __init__(self) -> None:
         #: Number of the current bucket. A bucket number is a time in ms, shifted right by `BUCKET_BITS`.
@@ -35,6 +35,8 @@ class DeadlineCalendar(Generic[Id]):
         self._far: dict[int, dict[Id, int] | Sorted[Id]] = {}
         #: The keys of `_far`.
         self._far_numbers: SortedSet[int] = SortedSet()
+        #: The lowest of them. The node asks for it after each log entry.
+        self._first_far: int | None = None
         #: The deadlines of the current bucket and of earlier buckets.
         self._near: Sorted[Id] = SortedSet()
         #: `pop_due` finds nothing before this time, so callers can skip the call for most log entries.
@@ -54,6 +56,8 @@ class DeadlineCalendar(Generic[Id]):
         if bucket is None:
             self._far[number] = {id: deadline_ms}
             self._far_numbers.add(number)
+            if self._first_far is None or number < self._first_far:
+                self._first_far = number
         elif isinstance(bucket, dict):
             bucket[id] = deadline_ms
             if len(bucket) > UNSORTED_MAX:
@@ -75,6 +79,8 @@ class DeadlineCalendar(Generic[Id]):
         if not bucket:
             del self._far[number]
             self._far_numbers.remove(number)
+            if number == self._first_far:
+                self._first_far = self._far_numbers.first()
 
     def pop_due(self, now_ms: int) -> Id | None:
         """Removes and returns the id with the earliest deadline, or None if nothing is due at `now_ms`."""
@@ -92,8 +98,7 @@ class DeadlineCalendar(Generic[Id]):
         first = self._near.first()
         if first is not None:
             return first[0]
-        number = self._far_numbers.first()
-        return None if number is None else number << BUCKET_BITS
+        return None if self._first_far is None else self._first_far << BUCKET_BITS
 
     def advance_horizon(self, now_ms: int) -> None:
         """Makes the first non-empty future bucket current, or the bucket of `now_ms` if that comes earlier.
@@ -101,9 +106,10 @@ class DeadlineCalendar(Generic[Id]):
         `_near` must be empty.
         """
         horizon = now_ms >> BUCKET_BITS
-        number = self._far_numbers.first()
+        number = self._first_far
         if number is not None and number <= horizon:
             self._far_numbers.pop_first()
+            self._first_far = self._far_numbers.first()
             bucket = self._far.pop(number)
             self._near = _in_order(bucket) if isinstance(bucket, dict) else bucket
             horizon = number

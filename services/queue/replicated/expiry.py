@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator
 
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
 
+from ..delivery.views import oldest_ids
 from .limits import FORGET_EVERY_MS, IDLE_MS, ROOM_IDLE_MS
 from .messages import Message
 from .state import Queue
@@ -57,7 +58,7 @@ def drop_dead_of_all(store: QueueStore, bytes_max: float, count_max: int) -> int
 def forget_idle(store: QueueStore, count_max: int | None) -> None:
     """Deletes up to `count_max` queues that are not configured and were empty for `IDLE_MS`. Keeps a queue that
     is the `dead_letter_queue` of another queue. Also forgets the lists of queues that are no longer used."""
-    store.lists.forget_idle(store.time_ms)
+    store.dispatcher.lists.forget_idle(store.time_ms)
     before_ms = store.time_ms - IDLE_MS
     named = {queue.settings.dead_letter_queue for queue in store.queues.values()}
     idle = [
@@ -125,12 +126,9 @@ def _first_failed(store: QueueStore, queue: Queue) -> tuple[int, Message]:
 
 def _heads(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
     if queue.settings.message_ttl_ms and queue.ready:
-        for lane in queue.lanes:
-            for message_id in lane.heads(store.messages.__contains__):
-                yield message_id, store.messages[message_id]
-        # A closed message group has no message in a lane, perhaps for days.
-        if queue.scopes is not None and (held_up := queue.oldest_held_up()) is not None:
-            yield held_up, store.messages[held_up]
+        # A closed message group offers no message, perhaps for days.
+        for message_id in oldest_ids(store, queue, with_held_up=store.dispatcher.is_limited(queue.name)):
+            yield message_id, store.messages[message_id]
 
 
 def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:
@@ -151,8 +149,7 @@ def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:
 def _drop_old(store: QueueStore, queue: Queue, count_max: int) -> int:
     dropped = 0
     while dropped < count_max and (old := next(_too_old(store, queue), None)) is not None:
-        store.remove(queue, *old)
-        queue.counters.expired += 1
+        store.expire(queue, *old)
         dropped += 1
     return dropped
 

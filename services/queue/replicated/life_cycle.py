@@ -1,4 +1,4 @@
-"""The life cycle of a message: delivery, requeuing, dead-lettering and expiry.
+"""The life cycle of a message: requeuing, dead-lettering and expiry.
 
 Nothing here reads a clock: time is an argument. The "log version" selects the rules by which all replicas apply
 log entries. The `*_SINCE` constants keep the old behavior for entries of older versions.
@@ -16,7 +16,6 @@ from mufakat_server.services.base.replicated.versions import (
 )
 
 from ..admission import dead_letters
-from ..delivery.limiter import obstacle_of
 from ..sweeps import leftovers
 from .messages import (
     DEAD,
@@ -40,69 +39,8 @@ LAST_ATTEMPT_REASON = "the consumer crashed or disconnected during the last atte
 
 def cancel(store: QueueStore, queue: Queue, message_id: int, message: Message) -> None:
     """Removes a cancelled message, which must not be a dead letter."""
-    store.remove(queue, message_id, message)
+    store.drop(queue, message_id, message)
     queue.counters.purged += 1
-
-
-def take(store: QueueStore, queue: Queue) -> tuple[int, Message] | None:
-    """Pops the next ready message and its id. The caller must then pass it to `store.move` or `store.drop`.
-
-    Drops expired messages on the way, and skips those of closed message groups. Returns None if no message is ready,
-    or if the current log entry has reached its limit of such messages (`expiry_budget`).
-    """
-    if not queue.ready:
-        return None
-    for lane in queue.lanes:
-        while (message_id := lane.pop()) is not None:
-            message = store.messages.get(message_id)
-            if message is None:
-                continue
-            assert message.state == READY, (message_id, message.state)
-            may_expire = message.expires_ms or queue.settings.message_ttl_ms
-            if may_expire and store.is_expired(queue, message):
-                # The periodic cleanup can miss such a message, because it checks only the head of the queue and
-                # drops a limited number of messages per log entry.
-                store.drop(queue, message_id, message)
-                queue.counters.expired += 1
-            elif queue.scopes is None or not message.group:
-                return message_id, message
-            elif taken := _turn_of_group(store, queue, message_id, message):
-                return taken
-            store.expiry_budget -= 1
-            if store.expiry_budget <= 0:
-                return None
-    return None
-
-
-def _turn_of_group(store: QueueStore, queue: Queue, message_id: int, active: Message) -> tuple[int, Message] | None:
-    """Returns the message that the group of `active` delivers now. Returns None if the group has closed."""
-    is_open = obstacle_of(queue, active.group, store.time_ms) is None
-    earlier = requeued_before(store, queue, message_id, active) if is_open else None
-    if is_open and earlier is None:
-        return message_id, active
-    store.deactivate(queue, message_id, active)
-    return earlier
-
-
-def requeued_before(store: QueueStore, queue: Queue, message_id: int, active: Message) -> tuple[int, Message] | None:
-    """Returns an earlier message of the group that was requeued after `active` became active, or None. That needs a
-    concurrency above 1."""
-    first = next_waiting(store, queue, active.group)
-    if first is None or not first[1].receipt:
-        return None
-    return first if first[1].position(first[0]) < active.position(message_id) else None
-
-
-def next_waiting(store: QueueStore, queue: Queue, group: str) -> tuple[int, Message] | None:
-    """Returns the first waiting message of a message group and its id, or None if it is delayed or has expired."""
-    assert queue.groups is not None, "the queue has had a message of this group"
-    ready = queue.groups.ready_of(group)
-    position = None if ready is None else ready.first_waiting()
-    if position is None:
-        return None
-    message_id = queue.groups.id_at(position)
-    message = store.messages[message_id]
-    return (message_id, message) if message.state == READY and not store.is_expired(queue, message) else None
 
 
 def extend(
@@ -141,8 +79,7 @@ def requeue(
         cancel(store, queue, message_id, message)
         return "cancelled"
     if store.is_expired(queue, message):
-        store.drop(queue, message_id, message)
-        queue.counters.expired += 1
+        store.expire(queue, message_id, message)
         return "expired"
     if is_late and message.is_last_attempt:
         dead_letter(store, context, queue, message_id, message, reason=LAST_ATTEMPT_REASON, is_late=is_late)
@@ -168,10 +105,7 @@ def requeue(
     if reason:
         back = back.with_details(failure=_failure(context, message, reason, is_late))
     store.move(queue, message_id, message, back)
-    if delay_ms:
-        return "delayed"
-    store.announce(context, queue, back)
-    return "ready"
+    return "delayed" if delay_ms else "ready"
 
 
 def dead_letter(
@@ -231,15 +165,13 @@ def on_due(store: QueueStore, context: ApplyContext, message_id: int) -> None:
     elif message.state == DELAYED and message.due_ms <= context.time_ms:
         end_delay(store, context, queue, message_id, message)
     else:
-        store.remove(queue, message_id, message)
-        queue.counters.expired += 1
+        store.expire(queue, message_id, message)
 
 
 def end_delay(store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, message: Message) -> None:
     """Makes a delayed message ready, or drops it if it has expired."""
     if store.is_expired(queue, message):
-        store.remove(queue, message_id, message)
-        queue.counters.expired += 1
+        store.expire(queue, message_id, message)
         return
     ready = message.moved(READY, 0, message.receipt, message.deliveries)
     if ready.details is not None and ready.details.arrived_ms == ENDLESS_MS:
@@ -247,7 +179,6 @@ def end_delay(store: QueueStore, context: ApplyContext, queue: Queue, message_id
     elif context.version >= AGES_SINCE:
         ready = ready.with_details(since_ms=context.time_ms)
     store.move(queue, message_id, message, ready)
-    store.announce(context, queue, message)
 
 
 def _failure(context: ApplyContext, message: Message, reason: str, is_late: bool) -> Failure:

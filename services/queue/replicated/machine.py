@@ -21,22 +21,14 @@ from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.room import Footprint
-from mufakat_server.services.base.replicated.versions import (
-    BOUNDED_SINCE,
-    DEAD_KEPT_SINCE,
-    MAKING_ROOM_SINCE,
-    PAYLOAD_FILES_SINCE,
-)
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, DEAD_KEPT_SINCE, PAYLOAD_FILES_SINCE
 
 from ..admission import dead_letters
 from ..admission.arrivals import NewMessages
 from ..admission.capacity import Capacity, report_disk, total_usage
-from ..delivery import limiting
 from ..delivery.dequeuing import Dequeuer, with_content, without_content
-from ..delivery.limiter import QUEUE
 from ..delivery.queue_sets import Source
-from ..delivery.turns import Turns
-from ..inspection import queries
+from ..delivery.views import QUEUE
 from ..moves.apply import cancel_move, move, move_on
 from ..moves.commands import CancelMove, Move, MoveOn
 from ..schedules.apply import fire, schedule, unschedule
@@ -46,7 +38,7 @@ from ..storage.payloads import QueuePayloads
 from ..sweeps import steps
 from ..sweeps.apply import continue_sweep, start_sweep
 from ..sweeps.commands import ContinueSweep, StartSweep
-from . import commands, delays, expiry, life_cycle
+from . import commands, configuring, delays, expiry, life_cycle
 from .limits import (
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
@@ -71,7 +63,7 @@ from .results import (
     ExtendResult,
     NackResult,
 )
-from .state import merged
+from .state import Queue
 from .store import QueueStore
 
 SHORT = frozenset((
@@ -93,9 +85,8 @@ class QueueMachine:
         self.store, store.limits = store, self.limits
         self.payloads = QueuePayloads(store)
         self._capacity = capacity = self.CAPACITY(store, self.limits)
-        self.turns = Turns(store)
-        self._dequeuer = Dequeuer(store, capacity, self.turns)
-        store.in_flight_max = self.limits.in_force["in_flight_per_queue_max"]
+        self._dequeuer = Dequeuer(store)
+        store.dispatcher.in_flight_max = self.limits.in_force["in_flight_per_queue_max"]
         self._handlers = dict(
             (
                 commands.Enqueue.handled_by(self._enqueue),
@@ -112,9 +103,11 @@ class QueueMachine:
                 commands.Extend.handled_by(self._extend),
                 commands.Reject.handled_by(self._reject),
                 commands.Cancel.handled_by(self._cancel),
-                commands.Configure.handled_by(self._configure),
+                commands.Configure.handled_by(
+                    lambda context, command: configuring.configure(store, capacity, context, command)
+                ),
                 commands.ConfigureGroup.handled_by(
-                    lambda context, command: limiting.configure_group(store, capacity, context, command)
+                    lambda context, command: configuring.configure_group(store, capacity, command)
                 ),
                 commands.Redrive.handled_by(lambda context, command: steps.redrive(store, context, command)),
                 commands.Purge.handled_by(lambda context, command: steps.purge(store, context, command)),
@@ -148,10 +141,9 @@ class QueueMachine:
         result = self._handlers[type(command)](context, command)
         if self.store.expiry_budget < expiry_budget:
             context.spend(expiry_budget - self.store.expiry_budget)
-        if self.store.changed_groups:
-            self.store.activate_groups(context)
-        if self.store.reopened:
-            self.store.announce_reopened(context)
+        dispatcher = self.store.dispatcher
+        if dispatcher.changed_groups or dispatcher.reopened or dispatcher.announced:
+            dispatcher.finish(context)
         if self.store.changed_queues:
             expiry.update_due_times(self.store)
         return result
@@ -162,17 +154,15 @@ class QueueMachine:
 
     def has_ready(self, source: Source) -> bool:
         """Returns True if a dequeue would find a message."""
-        if isinstance(source, str):
-            return queries.deliverable(self.store, source) > 0
-        return self.turns.next_queue(source) is not None
+        return self.store.dispatcher.has_ready(source)
 
     def may_have_ready(self, source: Source, now_ms: int) -> bool:
         """Like `has_ready`, but also returns True if any queue has an overdue timer, such as the end of a delay. The
         next log entry handles overdue timers, which may make a message ready."""
-        if self.has_ready(source):
+        if self.store.dispatcher.has_ready(source):
             return True
-        due_ms, bucket = self.store.calendar.next_due_ms(), self.store.limiter.blocking.first()
-        return (due_ms is not None and due_ms <= now_ms) or (bucket is not None and bucket.due_ms <= now_ms)
+        due_ms, opening_ms = self.store.calendar.next_due_ms(), self.store.dispatcher.next_opening_ms()
+        return (due_ms is not None and due_ms <= now_ms) or (opening_ms is not None and opening_ms <= now_ms)
 
     def can_batch(self, command: Command) -> bool:
         """Returns True if the command is cheap enough to share a log entry with other commands."""
@@ -209,7 +199,7 @@ class QueueMachine:
         if type(command) is commands.Receive:
             if not self._dequeuer.renew(context, command, kept, current):
                 return None
-            self.store.activate_groups(context)
+            self.store.dispatcher.finish(context)
             expiry.update_due_times(self.store)
         return {**kept, "messages": [with_content(delivery, message) for delivery, message in current]}
 
@@ -217,15 +207,12 @@ class QueueMachine:
         """Processes the deadlines up to `context.time_ms`. The work per log entry is limited, so that a million
         simultaneous deadlines do not block the node. If work remains, `next_due_ms` returns a time in the past.
         """
-        store = self.store
+        store, dispatcher = self.store, self.store.dispatcher
         now_ms = store.time_ms = context.time_ms
         if store.version != context.version:
             expiry.use_version(store, context.version)
-        if store.in_flight_max != (in_flight_max := self.limits.in_force["in_flight_per_queue_max"]):
-            # A node that was restored after the change skips this, so it must not change replicated state.
-            store.in_flight_max = in_flight_max
-            for queue in filter(store.deliverable, store.queues.values()):
-                store.offer(context, queue)
+        if dispatcher.in_flight_max != self.limits.in_force["in_flight_per_queue_max"]:
+            dispatcher.set_in_flight_max(context, self.limits.in_force["in_flight_per_queue_max"])
         left = due_max = DUE_PER_ENTRY_MAX
         if context.version >= BOUNDED_SINCE:
             left = due_max = min(due_max, DUE_ALONE_MAX if command is None else DUE_BEFORE_COMMAND_MAX)
@@ -240,10 +227,8 @@ class QueueMachine:
             left -= expiry.drop_dead_of_all(store, self._capacity.dead_bytes_max, left)
         if left < due_max:
             context.spend(due_max - left)
-        if store.limiter.bucket_bytes or store.limiter.rechecks:
-            limiting.advance(store, context, due_max)
-        if store.changed_groups:
-            store.activate_groups(context)
+        if left < due_max or dispatcher.usage.has_limits:
+            dispatcher.advance(context, due_max)
         if store.changed_queues:
             expiry.update_due_times(store)
         if store.popped.bytes:
@@ -252,22 +237,19 @@ class QueueMachine:
             del store.garbage[-GARBAGE_PER_ENTRY:]
         if now_ms >= store.forget_at_ms:
             expiry.forget_idle(store, FORGOTTEN_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else None)
-        if store.reopened:
-            store.announce_reopened(context)
-            expiry.update_due_times(store)
 
     def next_due_ms(self) -> int | None:
         """Returns the cluster time at which `advance` next has work. The result can be up to one second early."""
         store = self.store
         if store.dead_bytes and store.dead_bytes > self._capacity.dead_bytes_max:
             return store.time_ms
-        if store.in_flight_max != self.limits.in_force["in_flight_per_queue_max"]:
+        if store.dispatcher.in_flight_max != self.limits.in_force["in_flight_per_queue_max"]:
             return store.time_ms
         messages_ms = store.calendar.next_due_ms()
         queues_ms = store.queue_calendar.next_due_ms() if store.queues_due else None
         if store.popped.bytes and (popped_ms := store.popped.next_due_ms()) is not None:
             queues_ms = popped_ms if queues_ms is None else min(queues_ms, popped_ms)
-        if (store.limiter.bucket_bytes or store.limiter.rechecks) and (limits_ms := limiting.next_due_ms(store)):
+        if store.dispatcher.usage.has_limits and (limits_ms := store.dispatcher.next_due_ms()):
             queues_ms = limits_ms if queues_ms is None else min(queues_ms, limits_ms)
         if messages_ms is None or queues_ms is None:
             return queues_ms if messages_ms is None else messages_ms
@@ -275,7 +257,7 @@ class QueueMachine:
 
     def footprint(self) -> Footprint:
         store = self.store
-        tables_bytes = store.dedup_bytes + store.declared_bytes + store.schedules.bytes + store.lists.bytes
+        tables_bytes = store.dedup_bytes + store.declared_bytes + store.schedules.bytes + store.dispatcher.lists.bytes
         return Footprint(
             total_usage(store)["memory_bytes_max"] + tables_bytes,
             min([self.limits.value(name, store.version) for name in total_usage(store)]),
@@ -308,9 +290,7 @@ class QueueMachine:
             store.count_source(each.said.queue, 1)
         store.changed_queues.update(dict.fromkeys(store.queues.values()))
         expiry.update_due_times(store)
-        for queue in store.queues.values():
-            if queue.ready:
-                store.offers.add(queue.name)
+        store.dispatcher.on_restored()
         self._use(store)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
@@ -327,9 +307,10 @@ class QueueMachine:
         error = self._capacity.check_one(command.queue, len(command.payload))
         if error is not None:
             return {**error}
-        if command.queue not in self.store.queues:
+        queue = self.store.queues.get(command.queue)
+        if queue is None:
             self._capacity.make_room((command.queue,))
-        queue = self.store.queue(command.queue)
+            queue = self.store.queue(command.queue)
         message = new_message(
             queue.name, context.time_ms, command.payload, command.priority, command.delay_ms, command.ttl_ms
         )
@@ -387,7 +368,13 @@ class QueueMachine:
         return {"ok": False, "reason": "not_in_flight"}
 
     def _ack(self, context: ApplyContext, command: commands.Ack) -> CommandResult:
-        return self._acknowledge(command.msg_id, command.receipt)
+        message = self._current(command.msg_id, command.receipt)
+        if not isinstance(message, Message):
+            return {**message}
+        queue = self.store.queues[message.queue]
+        self.store.drop(queue, command.msg_id, message)
+        queue.counters.acknowledged += 1
+        return {"ok": True}
 
     def _ack_then(self, context: ApplyContext, command: commands.AckThen) -> EnqueueBatchResult:
         message = self._current(command.msg_id, command.receipt)
@@ -400,7 +387,7 @@ class QueueMachine:
         error = new.admit(self.store, self._capacity, done_id=command.msg_id)
         if error is not None:
             return {**error}
-        self._acknowledge(command.msg_id, command.receipt)
+        self._ack(context, commands.Ack(command.msg_id, command.receipt))
         return new.enqueue(self.store, context)
 
     def _ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> AckBatchResult:
@@ -408,28 +395,19 @@ class QueueMachine:
         reason = None
         context.spend(len(command.messages))
         for message_id, receipt in command.messages:
-            result = self._acknowledge(message_id, receipt)
+            result = self._ack(context, commands.Ack(message_id, receipt))
             reason = reason or result.get("reason")
             results.append({"msg_id": str(message_id), **result})
         if reason is None:
             return {"ok": True, "results": results}
         return {"ok": False, "reason": reason, "results": results}
 
-    def _acknowledge(self, message_id: int, receipt: str | None) -> CommandResult:
-        message = self._current(message_id, receipt)
-        if not isinstance(message, Message):
-            return {**message}
-        queue = self.store.queues[message.queue]
-        self.store.drop(queue, message_id, message)
-        queue.counters.acknowledged += 1
-        return {"ok": True}
-
     def _nack(self, context: ApplyContext, command: commands.Nack, *, is_abandoned: bool = False) -> NackResult:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return {**message}
         queue = self.store.queues[message.queue]
-        if command.hold and (error := limiting.hold(self.store, queue, message, command)):
+        if command.hold and (error := self._hold(queue, message, command)):
             return {**error}
         state = life_cycle.requeue(
             self.store,
@@ -444,6 +422,14 @@ class QueueMachine:
             reason=command.reason,
         )
         return {"ok": True, "state": state}
+
+    def _hold(self, queue: Queue, message: Message, command: commands.Nack | commands.Reject) -> ErrorResult | None:
+        """Closes the group or the queue of the message for the command's delay."""
+        if command.hold == "group" and not message.group:
+            detail = "The message has no message group; set `hold` to `queue`, or omit it."
+            return {"ok": False, "reason": "bad_request", "detail": detail}
+        self.store.dispatcher.hold(queue, message.group if command.hold == "group" else QUEUE, command.delay_ms)
+        return None
 
     def _give_back(self, context: ApplyContext, command: commands.GiveBack) -> CommandResult:
         context.spend(len(command.deliveries))
@@ -476,7 +462,7 @@ class QueueMachine:
         if not isinstance(message, Message):
             return {**message}
         queue = self.store.queues[message.queue]
-        if command.hold and (error := limiting.hold(self.store, queue, message, command)):
+        if command.hold and (error := self._hold(queue, message, command)):
             return {**error}
         if message.is_cancelled:
             # A cancelled message must not become a dead letter, because a redrive could deliver it again.
@@ -506,29 +492,3 @@ class QueueMachine:
             return "not_found"
         life_cycle.cancel(self.store, queue, message_id, message)
         return "cancelled"
-
-    # Administration
-
-    def _configure(self, context: ApplyContext, command: commands.Configure) -> CommandResult:
-        known = self.store.queues.get(command.queue)
-        if command.begins is not None and command.begins is (known is not None):
-            return {"ok": False, "reason": "exists" if command.begins else "queue_gone"}
-        names = {command.queue, command.dead_letter_queue or command.queue}
-        labels_before = () if known is None else known.settings.labels
-        labels = merged(labels_before, command.labels or ())
-        error = self._capacity.check_queues(names) or self._capacity.check_labels(labels_before, labels)
-        if error is not None:
-            return {**error}
-        self._capacity.make_room(names)
-        queue = self.store.queue(command.queue)
-        if command.dead_letter_queue:
-            self.store.queue(command.dead_letter_queue)
-        if context.version >= MAKING_ROOM_SINCE:
-            # A client that declares its queue is about to use it, even if it changes no setting.
-            queue.empty_since_ms = context.time_ms
-        before = queue.settings
-        self.store.set(queue, before.changed_by(command, context.version))
-        limiting.on_new_settings(self.store, context, queue, before)
-        if command.paused is False:
-            limiting.end_hold(self.store, queue, QUEUE)
-        return {"ok": True}

@@ -1,16 +1,11 @@
-"""The state of one queue: its settings, its counters and the delivery order of its ready messages.
+"""The state of one queue: its settings, its counters and the ids of its messages.
 
-A `Queue` holds only message ids. The messages themselves are in the *store*, which holds the state of all queues. The
-store makes all decisions and tells the `Queue` about each change, so that the `Queue` can update its counts and ids.
-
-Higher priorities are delivered first. Within a priority, requeued messages come first, oldest first, because they
-were already at the front. The other messages follow in the order in which they became ready.
-
-As in SQS FIFO queues, a *message group* offers one message at a time: its *active* message. The rest are *held up*.
+The messages themselves are in the *store*, which holds the state of all queues. The store tells the `Queue` about
+each change, so that it can update its counts and ids. The package `delivery` keeps the order of the ready messages.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from typing import NamedTuple
 
@@ -21,7 +16,7 @@ from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, DISK_LIMIT_SINCE
 
 from ..admission.dedup import DedupIds
-from ..delivery.fifo import Fifo
+from ..delivery.lanes import Lanes
 from ..delivery.message_groups import MessageGroups
 from ..delivery.scopes import Scopes
 from ..moves.scope import MoveScope
@@ -217,45 +212,6 @@ class QueueCounters(msgspec.Struct):
     skipped_runs: int = 0
 
 
-class Lane:
-    """The ids of the ready messages with one priority. The caller must skip stale ids (those of removed messages)."""
-
-    __slots__ = ("fresh", "priority", "returned")
-
-    def __init__(self, priority: int) -> None:
-        self.priority = priority
-        #: Messages that were never delivered, in the order in which they became ready.
-        self.fresh = Fifo()
-        #: Requeued messages. This set has no stale ids.
-        self.returned: SortedSet[int] = SortedSet()
-
-    def pop(self) -> int | None:
-        if self.returned:
-            return self.returned.pop_first()
-        return self.fresh.pop()
-
-    def note_removed(self, message_id: int, message: Message, is_live: Callable[[int], bool]) -> None:
-        """Records that a message of this lane was dropped. `is_live` must already be false for its id."""
-        if not message.receipt:
-            self.fresh.note_removed(message_id, is_live)
-        else:
-            self.returned.remove(message_id)
-
-    def heads(self, is_live: Callable[[int], bool]) -> Iterator[int]:
-        """Yields the first requeued id and the first never-delivered id, if they exist."""
-        returned = self.returned.first()
-        if returned is not None:
-            yield returned
-        fresh = self.fresh.head(is_live)
-        if fresh is not None:
-            yield fresh
-
-    def ids(self) -> Iterator[int]:
-        """Yields the ids in delivery order, including stale ids. Do not change the lane while iterating."""
-        yield from self.returned
-        yield from self.fresh.copy()
-
-
 def iter_sorted(heap: list[int]) -> Iterator[int]:
     """Yields the items of a heap in ascending order. Works lazily, and does not copy or change the heap."""
     #: The next candidates, as `(item, index)`: the children of the items that were already yielded.
@@ -280,16 +236,11 @@ class Queue:
         self.name = name
         self.settings = settings or PLAIN
         self.counters = counters or QueueCounters()
-        #: One lane per priority that was used, highest priority first.
-        self.lanes: list[Lane] = []
         self.ready = 0
-        #: Number of ready messages that wait for an earlier message of their message group.
+        #: Number of ready messages that wait in their message group. Only `delivery` changes it.
         self.held_up = 0
-        #: The message groups and the reserved `dedup_id`s. Both tables are created on first use.
-        self.groups: MessageGroups | None = None
+        #: The reserved `dedup_id`s. The table is created on first use.
         self.dedup: DedupIds | None = None
-        #: None if the queue never had a delivery limit. Such a queue skips all their checks.
-        self.scopes: Scopes | None = None
         #: Set while a move from this queue is running.
         self.move_scope: MoveScope | None = None
         #: Ids of the messages in flight. Sort them before iterating: the order of a set can differ between nodes.
@@ -309,7 +260,13 @@ class Queue:
         self.due_ms = 0
         #: The time at which the queue became empty. Meaningless while it has messages.
         self.empty_since_ms = 0
-        #: The number of its last turn in a set of queues; see `turns`.
+        # The remaining fields are private to the package `delivery`.
+        self.lanes = Lanes()
+        #: Created on first use.
+        self.groups: MessageGroups | None = None
+        #: None if the queue never had a delivery limit. Such a queue skips all their checks.
+        self.scopes: Scopes | None = None
+        #: The number of its last turn in a set of queues.
         self.turn = 0
 
     def __len__(self) -> int:
@@ -320,17 +277,6 @@ class Queue:
         """True if the queue has a setting, an exception, a hold or a recent delivery under a rate."""
         scopes = self.scopes
         return self.settings != PLAIN or (scopes is not None and scopes.exception_bytes + scopes.bucket_bytes > 0)
-
-    def ensure_scopes(self) -> Scopes:
-        if self.scopes is None:
-            self.scopes = Scopes()
-        return self.scopes
-
-    def in_progress(self, group: str) -> int:
-        """Counts the messages that use the concurrency of a message group, or of the queue if `group` is ""."""
-        if not group:
-            return len(self.in_flight)
-        return 0 if self.groups is None else self.groups.in_progress(group)
 
     @property
     def shown_bytes(self) -> int:
@@ -364,35 +310,13 @@ class Queue:
         assert first is not None, self.name
         return first % _ID_RANGE
 
-    def lane(self, priority: int) -> Lane:
-        position = 0
-        for lane in self.lanes:
-            if lane.priority == priority:
-                return lane
-            if lane.priority > priority:
-                position += 1
-        lane = Lane(priority)
-        self.lanes.insert(position, lane)
-        return lane
-
-    def enter(self, message_id: int, message: Message, *, active: bool = False) -> None:
-        """Registers a message in its new state. A ready message joins its lane, unless it is held up."""
-        state, scope = message.state, self.move_scope
-        if scope is not None and not active:
-            scope.ready += scope.includes(message_id, message)
-        if message.details is not None and not active and self._enter_group(message_id, message) and state == READY:
+    def enter(self, message_id: int, message: Message) -> None:
+        """Registers a message in its new state."""
+        state = message.state
+        if state == READY:
             self.ready += 1
-            self.held_up += 1
-        elif state == READY:
-            self.ready += 1
-            lane = self.lane(message.priority)
-            if message.receipt:
-                lane.returned.add(message_id)
-            elif active and scope is not None and self.ready > scope.ready and scope.includes(message_id, message):
-                # Go ahead of the newer messages. Otherwise a slow move would never finish this message group.
-                lane.fresh.prepend(message_id)
-            else:
-                lane.fresh.append(message_id)
+            if self.move_scope is not None:
+                self.move_scope.ready += self.move_scope.includes(message_id, message)
         elif state == IN_FLIGHT:
             self.in_flight.add(message_id)
         elif state == DELAYED:
@@ -402,24 +326,6 @@ class Queue:
             self.dead_large_bytes += message.large_bytes
             self.dead.add(message_id)
             self.dead_by_age.add(message.since_ms * _ID_RANGE + message_id)
-
-    def _enter_group(self, message_id: int, message: Message) -> bool:
-        """Registers a message with its message group. Returns False if it has no message group."""
-        group = message.group
-        if not group:
-            return False
-        self._known_groups().enter(group, message_id, message)
-        return True
-
-    def _known_groups(self) -> MessageGroups:
-        if self.groups is None:
-            self.groups = MessageGroups()
-        return self.groups
-
-    def hold_up(self, ids: Sequence[int]) -> None:
-        """Marks ready messages from a snapshot as held up. The caller adds them to their message groups later."""
-        self.held_up += len(ids)
-        self._known_groups().note_waiting(ids)
 
     @property
     def ids(self) -> DedupIds:
@@ -433,71 +339,30 @@ class Queue:
         """The memory of the ids in the deduplication window."""
         return 0 if self.dedup is None else self.dedup.window.bytes
 
-    def activate(self, message_id: int, message: Message) -> None:
-        """Moves a held-up message into its lane, because it is now the active message of its message group."""
-        self.ready -= 1
-        self.held_up -= 1
-        self.enter(message_id, message, active=True)
-
-    def deactivate(self, message_id: int, message: Message) -> None:
-        """Undoes `activate`, except that the caller pops the id from the lane."""
-        groups = self._known_groups()
-        groups.leave(message.group, message_id, message)
-        groups.enter(message.group, message_id, message)
-        self.held_up += 1
-
-    def oldest_held_up(self) -> int | None:
-        """Returns the id of the first ready message that waits in its message group, or None."""
-        position = None if self.groups is None else self.groups.waiting.first()
-        return None if self.groups is None or position is None else self.groups.id_at(position)
-
-    def enter_new(self, ids: Sequence[int], messages: Sequence[Message]) -> int:
-        """Like `enter`, for a batch of new messages. Returns how many are ready and have no message group."""
-        ready, held_up, lane = 0, 0, None
+    def enter_new(self, ids: Sequence[int], messages: Sequence[Message]) -> None:
+        """Like `enter`, for a batch of new messages."""
         for message_id, message in zip(ids, messages, strict=True):
-            details = message.details
-            if message.state != READY:
+            if message.state == READY:
+                self.ready += 1
+            else:
                 self.delayed.add(message_id)
-                if details is not None and details.keeps_position:
-                    self._enter_group(message_id, message)
-                continue
-            if details is not None and details.group:
-                self._known_groups().enter_ready(details.group, message_id)
-                held_up += 1
-                continue
-            if lane is None or lane.priority != message.priority:
-                lane = self.lane(message.priority)
-            lane.fresh.append(message_id)
-            ready += 1
-        self.ready += ready + held_up
-        self.held_up += held_up
-        return ready
 
     def take_parts(self) -> list[object]:
         """Unregisters all messages. Returns the old data in small parts, for the caller to free gradually."""
         parts: list[object] = [self.in_flight, self.running]
-        for each in (self.delayed, self.dead, self.dead_by_age, self.groups, self.dedup):
+        for each in (self.delayed, self.dead, self.dead_by_age, self.dedup):
             parts += () if each is None else each.take_parts()
-        for lane in self.lanes:
-            parts += (*lane.fresh.parts(), *lane.returned.take_parts())
-        self.lanes, self.in_flight, self.running, self.groups = [], set(), {}, None
-        self.ready = self.held_up = self.bytes = self.dead_bytes = self.dead_large_bytes = 0
+        self.in_flight, self.running = set(), {}
+        self.ready = self.bytes = self.dead_bytes = self.dead_large_bytes = 0
         return parts
 
-    def leave(self, message_id: int, message: Message) -> bool:
-        """Unregisters a message. Returns True if its id is in a lane, from which the caller must remove the id."""
-        state, details = message.state, message.details
-        if self.move_scope is not None:
-            self.move_scope.ready -= self.move_scope.includes(message_id, message)
-        is_held_up = (
-            self.groups is not None
-            and details is not None
-            and details.group != ""
-            and self.groups.leave(details.group, message_id, message)
-        )
+    def leave(self, message_id: int, message: Message) -> None:
+        """Unregisters a message from its old state."""
+        state = message.state
         if state == READY:
             self.ready -= 1
-            self.held_up -= is_held_up
+            if self.move_scope is not None:
+                self.move_scope.ready -= self.move_scope.includes(message_id, message)
         elif state == IN_FLIGHT:
             self.in_flight.discard(message_id)
         elif state == DELAYED:
@@ -507,4 +372,3 @@ class Queue:
             self.dead_large_bytes -= message.large_bytes
             self.dead.remove(message_id)
             self.dead_by_age.remove(message.since_ms * _ID_RANGE + message_id)
-        return state == READY and not is_held_up

@@ -1,12 +1,8 @@
 """The *store*: the data of the queue state machine, and the basic operations that change it.
 
-A message changes only in `add` (or `add_one`), `move` and `drop`. These keep the message table, the queue, the byte
-counts and the deadline calendar consistent. The module `life_cycle` decides when a message changes.
-Nothing here reads a clock: time is an argument.
-
-A queue has one *lane* per priority, with the ids of the ready messages in delivery order. A *message group* is
-delivered in order, as in SQS FIFO, so only one of its messages is in a lane: the *active* message. A command may
-be iterating over the lanes, so a group's next message joins its lane only after the command has ended.
+A message changes only in `add` (or `add_one`), `move`, `transfer` and `drop`. These keep the message table, the
+queue, the byte counts and the deadline calendar consistent. They also tell the dispatcher (`delivery`).
+The module `life_cycle` decides when a message changes. Nothing here reads a clock: time is an argument.
 
 *Details* are a message's optional fields. A *redrive* makes dead letters ready again. An *entry* is a Raft log entry.
 """
@@ -20,15 +16,12 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import (
     AGES_SINCE,
-    BOUNDED_SINCE,
     HASHED_IDS_SINCE,
     REQUEUE_SINCE,
     USE_ORDER_SINCE,
 )
 
-from ..delivery.limiter import QUEUE, Limiter, allowance_of
-from ..delivery.offers import Offers
-from ..delivery.queue_sets import StoredLists
+from ..delivery.dispatcher import Dispatcher
 from ..moves.state import Moves
 from ..schedules.state import Schedules
 from ..storage.message_table import MessageTable
@@ -37,9 +30,8 @@ from ..sweeps.scope import NO_SCOPE
 from ..sweeps.state import Sweeps
 from .commands import Enqueue
 from .deadlines import DeadlineCalendar
-from .events import READY_TOPIC
 from .idle import IdleQueues
-from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, LIMITS, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
+from .limits import LARGE_PAYLOAD_BYTES, LIMITS, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
 from .messages import (
     DATED_MS,
     DEAD,
@@ -66,18 +58,8 @@ class QueueStore:
         self.moves = Moves()
         self.sweeps = Sweeps()
         self.idle = IdleQueues()
-        self.lists = StoredLists()
-        self.offers = Offers()
-        #: The number of the last turn of any queue; see `turns`.
-        self.last_turn = 0
-        #: Name -> the number of other queues that have it as their `dead_letter_queue`. Derived from the settings.
-        self.dead_letter_queues: dict[str, int] = {}
         #: The limits of the Raft group. The state machine replaces this object with its own.
         self.limits = Limits(LIMITS)
-        #: The limit `in_flight_per_queue_max` as of the last entry.
-        self.in_flight_max = 0
-        #: The queues that a limit or setting may have stopped holding back. They are announced after the command.
-        self.reopened: dict[str, None] = {}
         #: Sum of `Message.counted_bytes` over all messages.
         self.bytes = 0
         #: The part of `bytes` that large payloads take, whether this node has them in memory or on disk.
@@ -105,7 +87,6 @@ class QueueStore:
         self.queues_due = 0
         #: The queues that this entry changed (a dict as an ordered set). Each gets a new `due_ms` after the command.
         self.changed_queues: dict[Queue, None] = {}
-        self.limiter = Limiter(self.changed_queues)
         #: The next full hour of cluster time, at which idle queues are deleted.
         self.forget_at_ms = 0
         #: True if the last entry did not delete all idle queues. The next entry continues.
@@ -113,19 +94,18 @@ class QueueStore:
         #: Number of expired messages that this entry may still drop. In older log versions, the limit is per command.
         #: Deliveries under limits also use it up.
         self.expiry_budget = 0
-        #: Message groups that may need a new active message (a dict as an ordered set).
-        self.changed_groups: dict[tuple[Queue, str], None] = {}
         #: Bytes of the deduplication ids that are reserved for a time window, in all queues.
         self.dedup_bytes = 0
         #: Discarded containers. Freeing them takes time, so each entry frees only a few.
         self.garbage: list[object] = []
         #: Bytes of the labels of all queues.
         self.label_bytes = 0
+        self.dispatcher = Dispatcher(self)
 
     @property
     def declared_bytes(self) -> int:
         """The memory of all queues, their labels and their exceptions, without messages."""
-        return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.limiter.exception_bytes
+        return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.dispatcher.usage.exception_bytes
 
     def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
         """Adds a message to a queue and returns its id. Pass `message_id` for a message from another queue."""
@@ -155,8 +135,7 @@ class QueueStore:
                 # Nodes with log version 7 have a bug: a moved message that never expires gets the deadline 0, so the
                 # next entry drops it. Repeat the bug for older log versions, because all replicas must agree.
                 self.calendar.set(message_id, 0)
-        if message.state == READY and (message.details is None or not message.details.group):
-            self.announce_ready(context, queue)
+        self.dispatcher.on_changed(queue, message_id, None, message)
         if message.details is not None:
             self._add_details(queue, message_id, message)
         return message_id
@@ -172,11 +151,8 @@ class QueueStore:
         ttl_ms: int,
         enqueued_ms: int,
     ) -> None:
-        """Moves a message to the end of another queue, as a new message with the same id.
-
-        If the message is ready, the caller must have popped its id from the lane.
-        """
-        self.drop(queue, message_id, message)
+        """Moves a message to the end of another queue, as a new message with the same id."""
+        self._leave_queue(queue, message_id, message)
         queue.counters.moved += 1
         kept = self._requeued(context, details)
         moved = new_message(to.name, enqueued_ms, message.payload, message.priority, 0, ttl_ms, kept)
@@ -206,14 +182,10 @@ class QueueStore:
         ids = range(self.next_id, self.next_id + len(messages))
         self.next_id = ids.stop
         self.messages.put_run(ids, messages)
-        ready = queue.enter_new(ids, messages)
+        queue.enter_new(ids, messages)
         lengths = [len(message.payload) for message in messages]
         size = len(ids) * MESSAGE_OVERHEAD_BYTES + sum(lengths) + details_bytes
         self.large_bytes += sum([each for each in lengths if each >= LARGE_PAYLOAD_BYTES])
-        if details:
-            for message in messages:
-                if message.state == READY and message.group:
-                    self.changed_groups[queue, message.group] = None
         if size and not queue.bytes:
             self._end_emptiness(context, queue)
         queue.bytes += size
@@ -224,8 +196,7 @@ class QueueStore:
         for message_id, message in zip(ids, messages, strict=True):
             if message.due_ms or message.expires_ms:
                 self._set_deadlines(message_id, message)
-        if ready:
-            self.announce_ready(context, queue)
+        self.dispatcher.on_added(queue, ids, messages)
         return ids
 
     def _end_emptiness(self, context: ApplyContext, queue: Queue) -> None:
@@ -241,28 +212,29 @@ class QueueStore:
             self.dates.add((message.due_ms - DATED_MS, message_id))
 
     def move(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
-        """Replaces the record `old` with `new`. If `old` is ready, the caller must first pop its id from the lane."""
+        """Replaces the record `old` with `new`."""
         if queue.name in self.sweeps.scopes and new.state != old.state:
             scope = self.sweeps.scopes[queue.name]
             stays_purged = scope.purges(message_id, old) and scope.purges(message_id, new)
             if new.serial(message_id) < scope.before_id and not stays_purged:
                 new = self._spared(new)
-        deadline_ms = old.deadline_ms
-        if deadline_ms:
+        if (old.due_ms or old.expires_ms) and (deadline_ms := old.deadline_ms):
             self.calendar.clear(message_id, deadline_ms)
         if old.due_ms > DATED_MS:
             self.dates.remove((old.due_ms - DATED_MS, message_id))
         if old.state == IN_FLIGHT and new.state != IN_FLIGHT:
-            self._end_delivery(queue, message_id)
+            queue.running.pop(message_id, None)
         queue.leave(message_id, old)
         self.messages.put(message_id, new)
         queue.enter(message_id, new)
+        self.dispatcher.on_changed(queue, message_id, old, new)
         if new.details is not old.details:
             size = new.counted_bytes - old.counted_bytes
             queue.bytes += size
             self.bytes += size
         if new.details is not None:
-            self._move_details(queue, message_id, new)
+            if new.state == DEAD and (dedup_id := new.details.reserved_id):
+                queue.ids.release(dedup_id, message_id)
             self._count_for_source(new, 1)
         if old.details is not None:
             self._count_for_source(old, -1)
@@ -278,21 +250,26 @@ class QueueStore:
             self.changed_queues[queue] = None
         elif queue.settings.message_ttl_ms:
             self.changed_queues[queue] = None
-        deadline_ms = new.deadline_ms
-        if deadline_ms:
+        if deadline_ms := new.due_ms if new.state == IN_FLIGHT else new.deadline_ms:
             self.calendar.set(message_id, deadline_ms)
 
-    def drop(self, queue: Queue, message_id: int, message: Message) -> bool:
-        """Removes a message. Returns True if its id is in a lane; this method does not take the id out of it."""
-        deadline_ms = message.deadline_ms
-        if deadline_ms:
+    def drop(self, queue: Queue, message_id: int, message: Message) -> None:
+        self.messages.remove(message_id)
+        self._leave_queue(queue, message_id, message)
+
+    def expire(self, queue: Queue, message_id: int, message: Message) -> None:
+        self.drop(queue, message_id, message)
+        queue.counters.expired += 1
+
+    def _leave_queue(self, queue: Queue, message_id: int, message: Message) -> None:
+        if (message.due_ms or message.expires_ms) and (deadline_ms := message.deadline_ms):
             self.calendar.clear(message_id, deadline_ms)
         if message.due_ms > DATED_MS:
             self.dates.remove((message.due_ms - DATED_MS, message_id))
         if message.state == IN_FLIGHT:
-            self._end_delivery(queue, message_id)
-        was_in_order = queue.leave(message_id, message)
-        self.messages.remove(message_id)
+            queue.running.pop(message_id, None)
+        queue.leave(message_id, message)
+        self.dispatcher.on_changed(queue, message_id, message, None)
         if message.consumer is not None:
             self.consumers.remove_message(message.consumer)
         size = len(message.payload)
@@ -312,29 +289,6 @@ class QueueStore:
             self.changed_queues[queue] = None
         elif queue.settings.message_ttl_ms:
             self.changed_queues[queue] = None
-        return was_in_order
-
-    def _end_delivery(self, queue: Queue, message_id: int) -> None:
-        """Call this while the message is still in flight."""
-        if message_id in queue.running:
-            del queue.running[message_id]
-        if queue.ready and (queue.settings.concurrency or len(queue.in_flight) == self.in_flight_max):
-            self.reopened[queue.name] = None
-
-    def deliverable(self, queue: Queue) -> int:
-        """Returns the number of messages that a dequeue would find. Some may have expired or be in a closed group."""
-        if queue.scopes is not None:
-            return min(queue.ready - queue.held_up, allowance_of(queue, self.time_ms))
-        return 0 if queue.settings.paused else queue.ready - queue.held_up
-
-    def available(self, queue: Queue) -> int:
-        """Like `deliverable`, for a set, which skips a queue with too many messages in flight. It may be negative."""
-        return min(self.deliverable(queue), self.in_flight_max - len(queue.in_flight))
-
-    def remove(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Removes a message, and also its id from the lane."""
-        if self.drop(queue, message_id, message):
-            queue.lane(message.priority).note_removed(message_id, message, self.messages.__contains__)
 
     def is_expired(self, queue: Queue, message: Message) -> bool:
         expires_ms = queue.expires_ms(message, self.version)
@@ -380,7 +334,7 @@ class QueueStore:
         if message_id is None or message is None:
             return
         if message.state != IN_FLIGHT:
-            self.remove(queue, message_id, message)
+            self.drop(queue, message_id, message)
             if self.is_purged(message_id, message):
                 queue.counters.purged += 1
             else:
@@ -416,22 +370,12 @@ class QueueStore:
         self._count_for_source(message, 1)
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.reserve_until_done(dedup_id, message_id)
-        if message.state == READY:
-            # Groups are served in the order in which they are noted. A delayed message must not get its group ahead.
-            self._note_group(queue, message)
-
-    def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:
-        assert new.details is not None, "the message has details"
-        if new.state == DEAD and (dedup_id := new.details.reserved_id):
-            queue.ids.release(dedup_id, message_id)
-        self._note_group(queue, new)
 
     def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
         assert message.details is not None, "the message has details"
         self._count_for_source(message, -1)
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.release(dedup_id, message_id)
-        self._note_group(queue, message)
 
     def _count_for_source(self, message: Message, change: int) -> None:
         """Updates `by_source`. A message that has failed again is a dead letter of its current queue instead."""
@@ -445,94 +389,8 @@ class QueueStore:
                     large + change * message.large_bytes,
                 )
 
-    def _note_group(self, queue: Queue, message: Message) -> None:
-        if message.details is not None and message.details.group:
-            self.changed_groups[queue, message.details.group] = None
-
-    def activate_groups(self, context: ApplyContext) -> None:
-        """Activates the next message of each changed message group. Call this at the end of the entry.
-
-        Expired messages at the head of a group are dropped on the way. Otherwise each of them would be activated
-        and dropped in a log entry of its own.
-        """
-        old_max = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, self.expiry_budget)
-        #: The queues with an activated message (a dict as an ordered set).
-        ready: dict[Queue, None] = {}
-        for queue, group in self.changed_groups:
-            groups = queue.groups
-            waiting = None if groups is None else groups.ready_of(group)
-            if groups is None or waiting is None or waiting.active:
-                if queue.scopes is not None:
-                    self.limiter.stop_timer(queue, group, self.time_ms)
-                continue
-            if queue.scopes is None:
-                if not groups.is_free(group, waiting):
-                    continue
-            elif not self.limiter.admits(queue, group, self.time_ms):
-                continue
-            while (position := waiting.first_waiting()) is not None:
-                message_id = groups.id_at(position)
-                message = self.messages.get(message_id)
-                assert message is not None, message_id
-                if message.state != READY:
-                    break
-                may_expire = message.expires_ms or queue.settings.message_ttl_ms
-                if not may_expire or not left or not self.is_expired(queue, message):
-                    groups.set_active(waiting, position)
-                    queue.activate(message_id, message)
-                    ready[queue] = None
-                    break
-                self.drop(queue, message_id, message)
-                queue.counters.expired += 1
-                left -= 1
-        self.changed_groups.clear()
-        for queue in ready:
-            self.announce_ready(context, queue)
-            if queue.settings.message_ttl_ms:
-                self.changed_queues[queue] = None
-        if left < old_max:
-            self.expiry_budget -= old_max - left
-            context.spend(old_max - left)
-
-    def announce(self, context: ApplyContext, queue: Queue, message: Message) -> None:
-        """Wakes a consumer for a ready message. For a message in a group, `activate_groups` does that instead."""
-        if not message.group:
-            self.announce_ready(context, queue)
-
-    def announce_ready(self, context: ApplyContext, queue: Queue) -> None:
-        """Offers the queue unless it is closed.
-
-        Call this whenever `available` may have become positive. Otherwise a node that has built the line of a set
-        earlier would skip the queue, and the replicas would differ.
-        """
-        is_open = (
-            not queue.settings.paused if queue.scopes is None else self.limiter.admits(queue, QUEUE, self.time_ms)
-        )
-        if is_open:
-            self.offer(context, queue)
-
-    def offer(self, context: ApplyContext, queue: Queue) -> None:
-        """Tells the sets of the queue, and the consumers that wait at this node. It changes no replicated state."""
-        context.events.append((READY_TOPIC, queue.name))
-        if queue.name not in self.offers.names:
-            self.offers.add(queue.name)
-
-    def deactivate(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Makes an active message wait in its message group again. The caller has popped its id from the lane."""
-        queue.deactivate(message_id, message)
-        self.changed_groups[queue, message.group] = None
-        if queue.settings.message_ttl_ms:
-            self.changed_queues[queue] = None
-
-    def announce_reopened(self, context: ApplyContext) -> None:
-        for name in self.reopened:
-            queue = self.queues.get(name)
-            if queue is not None and queue.ready > queue.held_up:
-                self.announce_ready(context, queue)
-        self.reopened.clear()
-
     def restore(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Restores a message from a snapshot. The caller must update `queue.bytes` and `self.bytes`."""
+        """Restores a message from a snapshot. The caller must update the byte counts, and tell `delivery`."""
         self.messages.put(message_id, message)
         queue.enter(message_id, message)
         if message.consumer is not None:
@@ -548,27 +406,24 @@ class QueueStore:
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = Queue(name)
-            queue.empty_since_ms, queue.turn = self.time_ms, self.last_turn
+            queue.empty_since_ms = self.time_ms
+            self.dispatcher.on_created(queue)
             self.idle.update(queue)
         return queue
 
+    def configure(self, context: ApplyContext, queue: Queue, settings: QueueSettings) -> None:
+        before = queue.settings
+        self.set(queue, settings)
+        self.dispatcher.on_configured(context, queue, before)
+
     def set(self, queue: Queue, settings: QueueSettings) -> None:
+        """Like `configure`, for a restore, which does not tell the dispatcher."""
         self.label_bytes += labels_bytes(settings.labels) - labels_bytes(queue.settings.labels)
         if settings.dead_letter_queue != queue.settings.dead_letter_queue:
-            self._count_dead_letter_queue(queue, queue.settings.dead_letter_queue, -1)
-            self._count_dead_letter_queue(queue, settings.dead_letter_queue, 1)
-        if queue.settings.paused:
-            self.reopened[queue.name] = None
+            self.count_source(queue.settings.dead_letter_queue, -1)
+            self.count_source(settings.dead_letter_queue, 1)
         queue.settings = settings
         self.changed_queues[queue] = None
-
-    def _count_dead_letter_queue(self, source: Queue, name: str, change: int) -> None:
-        self.count_source(name, change)
-        if name and name != source.name:
-            if count := self.dead_letter_queues.pop(name, 0) + change:
-                self.dead_letter_queues[name] = count
-            else:
-                self.reopened[name] = None
 
     def count_source(self, name: str, change: int) -> None:
         """Records that one more or one fewer schedule or queue sends to the queue `name`. "" means no queue."""
@@ -581,9 +436,8 @@ class QueueStore:
         assert not queue.bytes, queue.name
         del self.queues[queue.name]
         self.idle.discard(queue.name)
-        self.offers.discard(queue.name)
-        self.garbage += self.limiter.take_parts(queue)
-        self._count_dead_letter_queue(queue, queue.settings.dead_letter_queue, -1)
+        self.garbage += self.dispatcher.on_deleted(queue)
+        self.count_source(queue.settings.dead_letter_queue, -1)
         self.label_bytes -= labels_bytes(queue.settings.labels)
         self.forget_recent_ids(queue)
         self.changed_queues.pop(queue, None)

@@ -1,9 +1,8 @@
-"""Rebuilds the messages and their delivery order from a snapshot.
+"""Rebuilds the messages from a snapshot.
 
 A starting node serves no client until this is finished, so speed matters: a million messages take two seconds. Most
-messages were never delivered, and these have a fast path. The messages of a *message group* are delivered strictly
-in order, as in SQS FIFO. Only the group's next message, the *active* one, is in the queue's delivery order.
-The groups are built at the end, when all their messages are known.
+messages were never delivered, and these have a fast path. Their message groups are built at the end, when all
+their messages are known.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from ..delivery.fifo import Fifo
+from ..delivery.records import DeliveryRestorer
 from ..replicated.limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 from ..replicated.messages import NOT_ARRIVED, READY, Details, Failure, Message
 from ..replicated.state import Queue
@@ -34,9 +33,7 @@ class Restorer:
         self._store = store
         #: Queue -> message group -> (the `Details` object that its messages share, ids of never delivered messages).
         self._groups: dict[str, dict[str, tuple[Details, list[int]]]] = {}
-        #: By queue and priority: the delivery order of the messages that were never delivered.
-        self._orders: dict[tuple[str, int], Fifo] = {}
-        self._requeued: list[int] = []
+        self.delivery = DeliveryRestorer(store)
 
     def restore_messages(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
         """Restores messages in id order. In a snapshot from an old release, messages have a copy of their queue's
@@ -97,7 +94,7 @@ class Restorer:
         self._count(queue, size)
         self._store.large_bytes += large
         if held_up:
-            queue.hold_up(held_up)
+            self.delivery.hold_up(queue, held_up)
         if len(groups) > GROUPS_MAX:
             self._enter_groups(queue)
         return others
@@ -108,6 +105,7 @@ class Restorer:
         if stamped_ms and message.expires_ms == message.enqueued_ms + stamped_ms:
             message = msgspec.structs.replace(message, expires_ms=0)
         self._store.restore(queue, row[0], message)
+        self.delivery.add(queue, row[0], message)
         self._count(queue, message.counted_bytes)
         self._store.large_bytes += message.large_bytes
 
@@ -123,24 +121,11 @@ class Restorer:
         queue.bytes += size
         self._store.bytes += size
 
-    def restore_order(self, name: str, priority: int, ids: list[int]) -> None:
-        """Appends ids to the delivery order of the messages that were never delivered."""
-        order = self._orders.get((name, priority))
-        if order is None:
-            order = self._orders[name, priority] = self._store.queues[name].lane(priority).fresh = Fifo()
-        order.extend(ids)
-
-    def restore_requeued(self, ids: list[int]) -> None:
-        """Activates requeued messages. Under delivery limits, the other state does not tell which are active."""
-        self._requeued += ids
-
     def finish(self) -> None:
         """Restores the message groups and their active messages. Call this after the last record."""
         for name in self._groups:
             self._enter_groups(self._store.queues[name])
-        for (name, _), order in self._orders.items():
-            self._activate_all(self._store.queues[name], order.copy())
-        self._activate_requeued()
+        self.delivery.finish()
 
     def _enter_groups(self, queue: Queue) -> None:
         """Moves the message groups that were collected in `_groups` into the queue."""
@@ -148,41 +133,7 @@ class Restorer:
         while groups:
             group, (details, ids) = groups.popitem()
             self._count(queue, details.counted_bytes * len(ids))
-            assert queue.groups is not None, "`hold_up` created the table"
-            queue.groups.enter_all(group, ids)
-
-    def _activate_all(self, queue: Queue, ids: Iterable[int]) -> None:
-        """Marks each message in `ids`, the queue's delivery order, as the active message of its message group."""
-        if queue.groups is None:
-            return
-        for message_id in ids:
-            message = self._store.messages.get(message_id)
-            details = None if message is None else message.details
-            if details is not None and (ready := queue.groups.ready_of(details.group)) is not None:
-                queue.groups.set_active(ready, details.position or message_id)
-                queue.held_up -= 1
-
-    def _activate_requeued(self) -> None:
-        """Activates the first requeued message of each message group. Skips a group that already has a message that
-        is active, in flight or waiting for a retry."""
-        store = self._store
-        for message_id in self._requeued:
-            requeued = store.messages[message_id]
-            queue = store.queues[requeued.queue]
-            self._activate_all(queue, (message_id,))
-            queue.lane(requeued.priority).returned.add(message_id)
-        for queue, group in store.changed_groups:
-            ready = None if queue.groups is None or queue.scopes is not None else queue.groups.ready_of(group)
-            if queue.groups is None or ready is None or not queue.groups.is_free(group, ready):
-                continue
-            for position in ready.waiting:
-                message_id = queue.groups.id_at(position)
-                message = store.messages.get(message_id)
-                if message is not None and message.receipt:
-                    queue.groups.set_active(ready, position)
-                    queue.activate(message_id, message)
-                    break
-        store.changed_groups.clear()
+            self.delivery.add_to_group(queue, group, ids)
 
 
 def _details_of(group: str, dedup_id: str, failure: list[Any] | None = None, *later: Any) -> Details:

@@ -8,15 +8,12 @@ records are then produced lazily while the state machine keeps running.
 |---|---|
 | `["group", next_id, next_receipt, time_ms]` | first record; `true` is appended while idle queues await deletion |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue; its turn is appended unless it is 0 |
-| `["turn", last_turn]`, `["list", ...]` | only if a set of queues was used; see `turns` and `StoredLists.records` |
 | `["hashed", queue, offset, chunk]` | the hashed ids in the queue's deduplication window; see `CompactTable` |
 | `["dedup", queue, [[id, message id, start time]...]]` | the ids that are stored as text, oldest first |
 | `["running", queue, [id...], [time...]]` | the starts of the current deliveries, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
 | `["popped", [[id, fields of Message...]...]]` | see `PoppedPayloads` |
-| `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
-| `["scopes", ...]`, `["exceptions", ...]`, `["buckets", ...]` | delivery limits; see `Limiter.records` |
-| `["requeued", queue, [id...]]` | for a queue with delivery limits: the requeued messages that are active |
+| the order of messages, sets of queues, and limits | see `delivery.records` |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
 | `["scope", queue, fields of MoveScope...]` | every queue with a running move; after the messages |
@@ -24,7 +21,7 @@ records are then produced lazily while the state machine keeps running.
 
 In a message, `consumer` is written as `[name, node]`, and `details` as a list of its fields. Add new fields only at
 the end of a list. Trailing fields with default values are omitted, so that older releases can read the record.
-Message groups, deadlines, counts and the order of requeued messages are not written; a restore recomputes them.
+Deadlines and counts are not written; a restore recomputes them.
 
 From `PAYLOAD_FILES_SINCE` on, a large payload is written as its reference, which is an integer, and a record has the
 messages of only one segment of the message table.
@@ -32,7 +29,7 @@ messages of only one segment of the message table.
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -42,7 +39,7 @@ from mufakat_server.raft.payload_refs import PayloadRef, ref_of
 from mufakat_server.services.base.replicated.chunks import PackedRecord, Record
 from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
 
-from ..delivery.fifo import FrozenFifo
+from ..delivery import records as delivery
 from ..moves.scope import MoveScope
 from ..replicated.limits import FORGET_EVERY_MS, LARGE_PAYLOAD_BYTES
 from ..replicated.messages import NO_DETAILS, Details, Message
@@ -59,7 +56,7 @@ BYTES_PER_RECORD = 256 << 10
 #: most this average size. Other rows would take much memory twice.
 KEPT_ROW_BYTES_MAX = 200
 
-#: Maximum number of ids in an `order`, `dedup` or `running` record.
+#: Maximum number of ids in a `dedup` or `running` record.
 IDS_PER_RECORD = 1024
 
 #: Number of settings that are always written.
@@ -71,22 +68,17 @@ _NO_COUNTERS = msgspec.structs.astuple(QueueCounters())
 DETAILS_ALWAYS = Details.__struct_fields__.index("failure")
 _NO_DETAILS = msgspec.structs.astuple(NO_DETAILS)
 
-#: A queue, a priority, the ids of that lane, and whether these may include ids of removed messages.
-Order = tuple[str, int, FrozenFifo, bool]
-
 
 def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
     """Copies the state of `store` now, and returns an iterator over the records of that copy."""
     heads: list[list[Any]] = [["group", store.next_id, store.next_receipt, store.time_ms]]
     if store.has_more_idle:
         heads[0].append(True)
-    if store.last_turn:
-        heads.append(["turn", store.last_turn])
-    orders: list[Order] = []
+    of_delivery = delivery.DeliveryCopy(store)
+    heads += of_delivery.heads
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
     running: list[tuple[str, list[int], list[int]]] = []
     scopes: list[list[Any]] = []
-    limits: list[Iterator[list[Any]]] = []
     for queue in store.queues.values():
         settings = _without_end([*msgspec.structs.astuple(queue.settings)], SETTINGS, _PLAIN)
         counters = _without_end([*msgspec.structs.astuple(queue.counters)], COUNTERS, _NO_COUNTERS)
@@ -99,20 +91,15 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
             running.append((queue.name, [*queue.running], [*queue.running.values()]))
         if queue.move_scope is not None:
             scopes.append(["scope", queue.name, *msgspec.structs.astuple(queue.move_scope)])
-        if queue.scopes is not None:
-            requeued = [each for lane in queue.lanes for each in lane.returned] if queue.groups is not None else []
-            limits += store.limiter.records(queue, queue.scopes), _requeued_records(store, queue.name, requeued)
-        has_stale = sum([len(lane.fresh) + len(lane.returned) for lane in queue.lanes]) != queue.ready - queue.held_up
-        orders.extend((queue.name, lane.priority, lane.fresh.copy(), has_stale) for lane in queue.lanes)
     messages = store.messages.copy()
     has_refs = version >= PAYLOAD_FILES_SINCE
     rows = _records_with_refs("messages", messages) if has_refs else _message_records("messages", messages.items())
     records: Iterator[Record] = chain(
-        _running_records(running), _dedup_records(recent), rows, _order_records(orders, messages)
+        _running_records(running), _dedup_records(recent), rows, of_delivery.orders(messages)
     )
     popped = _records_with_refs("popped", store.popped.table.copy())
     rest: Iterator[Record] = chain(
-        store.schedules.records(), store.moves.records(), scopes, popped, store.lists.records(), *limits
+        store.schedules.records(), store.moves.records(), scopes, popped, of_delivery.rest()
     )
     if any(each.deleted for each in store.sweeps.scopes.values()):
         return chain(heads, store.sweeps.records(), records, rest)
@@ -123,11 +110,6 @@ def _running_records(running: list[tuple[str, list[int], list[int]]]) -> Iterato
     for name, ids, times in running:
         for first in range(0, len(ids), IDS_PER_RECORD):
             yield ["running", name, ids[first : first + IDS_PER_RECORD], times[first : first + IDS_PER_RECORD]]
-
-
-def _requeued_records(store: QueueStore, name: str, ids: list[int]) -> Iterator[list[Any]]:
-    ids = [each for each in ids if store.messages[each].group]
-    return (["requeued", name, ids[first : first + IDS_PER_RECORD]] for first in range(0, len(ids), IDS_PER_RECORD))
 
 
 def _dedup_records(recent: list[tuple[str, list[tuple[int, int, str]]]]) -> Iterator[list[Any]]:
@@ -174,14 +156,6 @@ def _segment_records(kind: str, messages: Iterable[tuple[int, Message]], encoded
         yield records[-1]
     if is_on_disk and sum(map(len, records)) <= count * KEPT_ROW_BYTES_MAX:
         encoded.records = records
-
-
-def _order_records(orders: list[Order], messages: MessageTable) -> Iterator[list[Any]]:
-    for name, priority, order, has_stale in orders:
-        # Looking up each id would be most of the work of a snapshot whose rows were kept.
-        existing = messages.existing(order) if has_stale else iter(order)
-        while ids := list(islice(existing, IDS_PER_RECORD)):
-            yield ["order", name, priority, ids]
 
 
 def _written(details: Details) -> list[Any]:
@@ -234,10 +208,6 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 else:
                     queue.empty_since_ms = store.time_ms
                     stamped[name] = queue.settings.message_ttl_ms
-            case ["turn", last_turn]:
-                store.last_turn = last_turn
-            case ["list", *_]:
-                store.lists.restore(record)
             case ["messages", batch]:
                 restorer.restore_messages(_with_refs(batch), stamped)
             case ["popped", batch]:
@@ -250,12 +220,6 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 store.queues[name].running.update(zip(ids, times, strict=True))
             case ["hashed", name, offset, chunk]:
                 store.queues[name].ids.window.hashed.restore(offset, chunk)
-            case ["order", name, priority, ids]:
-                restorer.restore_order(name, priority, ids)
-            case ["scopes" | "exceptions" | "buckets", name, _]:
-                store.limiter.restore(store.queues[name], record)
-            case ["requeued", _, ids]:
-                restorer.restore_requeued(ids)
             case ["schedules" | "schedule", *_]:
                 store.schedules.restore(record)
             case ["moves" | "move", *_]:
@@ -265,7 +229,7 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
             case ["sweep", *_]:
                 store.sweeps.restore(record)
             case _:
-                raise ValueError(f"unknown record in a queue snapshot: {record[:1]!r}")
+                restorer.delivery.restore(record)
     store.dedup_bytes = sum(queue.window_bytes for queue in store.queues.values())
     restorer.finish()
     _keep_rows(store.messages.copy())

@@ -15,7 +15,7 @@ def abandon(store: QueueStore, queue: Queue) -> None:
     store.dead_bytes -= queue.dead_bytes
     store.by_source = {pair: count for pair, count in store.by_source.items() if pair[1] != queue.name}
     store.bytes_by_source = {pair: store.bytes_by_source[pair] for pair in store.by_source}
-    store.garbage += queue.take_parts()
+    store.garbage += (*queue.take_parts(), *store.dispatcher.on_abandoned(queue))
     store.forget(queue)
 
 

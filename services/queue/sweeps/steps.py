@@ -13,7 +13,6 @@ import msgspec
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import AGES_SINCE, BOUNDED_SINCE, LIMITED_REDRIVE_SINCE
 
-from ..delivery import limiting
 from ..replicated.commands import Delete, Purge, Redrive
 from ..replicated.limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 from ..replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
@@ -62,7 +61,6 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
             details=store.redriven_details(context, queue, message_id, dead),
         )
         store.move(queue, message_id, dead, fresh)
-        store.announce(context, queue, fresh)
         moved, after_id = moved + 1, message_id
     context.spend(moved + skipped)
     result: SweepResult = {"ok": True, "moved": moved, "more": False, "before_id": before_id}
@@ -126,9 +124,7 @@ def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
     if not queue.bytes:
         store.forget(queue)
         return
-    before = queue.settings
-    store.set(queue, QueueSettings())
-    limiting.on_new_settings(store, context, queue, before)
+    store.configure(context, queue, QueueSettings())
     queue.counters = QueueCounters(enqueued=len(queue))
 
 
@@ -148,7 +144,7 @@ def _drop(
     serials = range(store.sweeps.scopes.get(queue.name, NO_SCOPE).deleted, before_id)
     found, after_id, more = _scan(store, context, queue.name, states, serials, after_id, most - dropped, left)
     for message_id, message in found:
-        store.remove(queue, message_id, message)
+        store.drop(queue, message_id, message)
     return {
         "ok": True,
         "purged": dropped + len(found),

@@ -12,7 +12,7 @@ from mufakat_cli.findings import LIMITED_SECONDS, findings_of
 from mufakat_cli.output import console
 from mufakat_cli.queue import worker
 from mufakat_cli.queue.limits import in_words, rate_of, rate_text
-from mufakat_server.services.queue.inspection.query_results import LimitName
+from mufakat_server.services.queue.delivery.views import LimitName
 from tests.library.scripted import scripted
 
 #: A row of a new node, for a queue without limits.

@@ -158,7 +158,7 @@ def test_stored_limits_exceptions_holds_and_turns_still_apply(release: str, vari
     """The releases after `f60284f9` have this state; see `Filling.version_18`."""
     state = unpacked(ROOT / f"{release}-{variant}.tar.xz", tmp_path)
     machine = load_disk(read_directory(tmp_path / "n1" / "queue"), "queue").machine
-    assert QueueSet.of_list(TURNS).key in machine.inner.store.lists
+    assert QueueSet.of_list(TURNS).key in machine.inner.store.dispatcher.lists
 
     with open_world(opened(tmp_path, state["wall_us"])) as world:
 

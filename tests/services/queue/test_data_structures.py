@@ -27,7 +27,7 @@ def test_fifo_copy_is_not_affected_by_later_changes():
     for message_id in range(CHUNK_IDS):
         fifo.append(10**6 + message_id)
         if message_id % 5:
-            fifo.note_removed(5 * message_id + 1, lambda message_id: message_id % 5 != 1)
+            fifo.remove(5 * message_id + 1, lambda message_id: message_id % 5 != 1)
     drained(fifo)
 
     assert list(frozen) == list(range(1, 5 * CHUNK_IDS + 10))
@@ -37,14 +37,21 @@ def test_fifo_with_prepended_ids_behaves_like_a_list(monkeypatch):
     monkeypatch.setattr("mufakat_server.services.queue.delivery.fifo.CHUNK_IDS", 4)
     rng, fifo, model = random.Random(1), Fifo(), []
     for message_id in range(1, 5_000):
-        frozen, before, action = fifo.copy(), list(fifo.copy()), rng.randrange(4 if model else 2)
-        if action < 2:
+        frozen, before, action = fifo.copy(), list(fifo.copy()), rng.randrange(6 if model else 2)
+        if action == 4:
+            # The message still exists, and may return.
+            fifo.remove(moved := model.pop(rng.randrange(len(model))), {moved, *model}.__contains__)
+            fifo.append(moved)
+            model.append(moved)
+        elif action == 5:
+            assert fifo.head(model.__contains__) == fifo.first() == model[0]
+        elif action < 2:
             (fifo.prepend, fifo.append)[action](message_id)
             model.insert(action * len(model), message_id)
         elif action == 2:
             assert fifo.head(model.__contains__) == fifo.pop() == model.pop(0)
         else:
-            fifo.note_removed(model.pop(rng.randrange(len(model))), model.__contains__)
+            fifo.remove(model.pop(rng.randrange(len(model))), model.__contains__)
 
         assert ([each for each in fifo.copy() if each in model], list(frozen)) == (model, before)
 
@@ -64,7 +71,7 @@ def test_fraction_of_stale_ids_is_bounded():
         if len(recent) > 500:
             gone = recent.pop(rng.randrange(500))
             live.discard(gone)
-            fifo.note_removed(gone, live.__contains__)
+            fifo.remove(gone, live.__contains__)
 
     assert len(fifo) < 3 * len(live) + 4 * CHUNK_IDS
     assert [message_id for message_id in drained(fifo) if message_id in live] == sorted(live)
@@ -90,7 +97,7 @@ def test_pop_skips_at_most_one_chunk_of_stale_ids(seed, monkeypatch):
             start, count = rng.choice((0, rng.randrange(len(twin) + 1))), rng.randrange(100)
             gone, twin = twin[start : start + count], twin[:start] + twin[start + count :]
             for place, each in enumerate(gone):
-                order.note_removed(each, {*twin, *gone[place + 1 :]}.__contains__)
+                order.remove(each, {*twin, *gone[place + 1 :]}.__contains__)
         if rng.random() < 0.3:
             skipped = 0
             while (taken := order.pop()) is not None and taken not in twin:

@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.admission import capacity
-from mufakat_server.services.queue.delivery import limiting
+from mufakat_server.services.queue.delivery import group_turns
 from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import machine
@@ -180,7 +180,7 @@ def test_changed_rate_applies_at_once(queue, scope):
 
 
 def test_higher_limit_reaches_all_groups_in_bounded_steps(queue, monkeypatch):
-    monkeypatch.setattr(limiting, "RECHECKED_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(group_turns, "RECHECKED_PER_ENTRY_MAX", 2)
     fill(queue, "abcdeabcde")
     taken(queue)
 

@@ -5,8 +5,7 @@ from itertools import product
 
 import pytest
 
-from mufakat_server.services.queue.delivery import limiting
-from mufakat_server.services.queue.delivery.limiter import obstacle_of
+from mufakat_server.services.queue.delivery import group_turns
 from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.replicated import commands
@@ -66,9 +65,13 @@ def random_command(rng, store):
     return random_change(rng)
 
 
-def is_waiting_for_rate(queue, group, now_ms):
+def is_waiting_for_rate(store, queue, group, now_ms):
     ready = queue.groups and queue.groups.ready_of(group)
-    return bool(ready) and not ready.active and obstacle_of(queue, group, now_ms) == "per_second"
+    return (
+        bool(ready)
+        and not ready.active
+        and store.dispatcher.limiter.obstacle_of(queue, group, now_ms) == "per_second"
+    )
 
 
 class History:
@@ -107,13 +110,13 @@ class History:
         self.obstacles.update(self.model.obstacles(self.store, now_ms))
         for queue in self.store.queues.values():
             shown = queries.describe(self.store, queue.name, now_ms)["groups_waiting_for_rate"]
-            assert shown == sum(is_waiting_for_rate(queue, group, now_ms) for group in GROUPS[1:])
+            assert shown == sum(is_waiting_for_rate(self.store, queue, group, now_ms) for group in GROUPS[1:])
 
 
 @pytest.mark.long
 @seeds(3, nightly=200)
 def test_limits_hold_in_both_directions(seed, monkeypatch):
-    monkeypatch.setattr(limiting, "RECHECKED_PER_ENTRY_MAX", (2, 2_000)[seed % 2])
+    monkeypatch.setattr(group_turns, "RECHECKED_PER_ENTRY_MAX", (2, 2_000)[seed % 2])
     rng, history = random.Random(seed), History()
 
     for step in range(700):

@@ -6,7 +6,7 @@ from collections import Counter
 from itertools import product
 
 from mufakat_server.common.structures import large_dict
-from mufakat_server.services.queue.delivery import message_groups
+from mufakat_server.services.queue.delivery import message_groups, views
 from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.events import READY_TOPIC
@@ -24,7 +24,7 @@ def ids_in(driver: Driver, queue: str, state: State) -> list[int]:
     if held is None:
         return []
     if state is State.READY:
-        ids = (message_id for lane in held.lanes for message_id in lane.ids())
+        ids = (each.msg_id for each in views.places(held, None) if each.priority != views.HELD_UP)
         return [message_id for message_id in ids if message_id in driver.machine.store.messages]
     return sorted({State.IN_FLIGHT: held.in_flight, State.DELAYED: held.delayed, State.DEAD: held.dead}[state])
 

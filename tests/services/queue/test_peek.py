@@ -60,7 +60,7 @@ def test_first_page_is_found_without_sorting_all_messages(queue, state):
     queue.advance(10)
     queue.advance(10)
     held = queue.machine.store.queues["q"]
-    for lane in held.lanes:
+    for lane in held.lanes.by_priority.values():
         lane.returned = type(lane.returned)([CountedId(id) for id in lane.returned])
     held.dead = type(held.dead)([CountedId(id) for id in held.dead])
     held.delayed = type(held.delayed)([CountedId(id) for id in held.delayed])
@@ -76,7 +76,7 @@ def test_peek_scans_a_bounded_number_of_ids_and_bytes(queue, monkeypatch):
     """Removed and non-matching messages count against the bounds. At a bound, `peek` returns a cursor."""
     for number in range(10):
         queue(Enqueue("q", b'"%d%s"' % (number, b"." * 47)))
-    queue.machine.store.queues["q"].lanes[0].returned = SortedSet(range(1_000, 1_008))
+    queue.machine.store.queues["q"].lanes.of(0).returned = SortedSet(range(1_000, 1_008))
 
     monkeypatch.setattr(queries, "SCANNED_MAX", 5)
     of_ids = queries.peek(queue.machine.store, "q", "ready", 10, queue.time_ms, wall_ms=0)

@@ -109,7 +109,7 @@ def test_list_is_stored_until_it_is_idle_or_evicted(queue, monkeypatch):
     assert taken(queue, QueueSet(other.key)) == "a"
     queue.advance(LIST_IDLE_MS + FORGET_EVERY_MS)
 
-    assert (queue(DequeueFromSet(other.key)), queue.machine.store.lists.bytes) == (unknown, 0)
+    assert (queue(DequeueFromSet(other.key)), queue.machine.store.dispatcher.lists.bytes) == (unknown, 0)
 
 
 def by_search(store, members):
@@ -121,7 +121,9 @@ def by_search(store, members):
     }
     names = members.names or [name for name in store.queues if name.startswith(members.key) and name not in failed]
     queues = [
-        store.queues[name] for name in names if name in store.queues and store.available(store.queues[name]) > 0
+        store.queues[name]
+        for name in names
+        if name in store.queues and store.dispatcher.available(store.queues[name]) > 0
     ]
     return queues if members.is_strict else sorted(queues, key=lambda each: (each.turn, each.name))
 
@@ -145,7 +147,7 @@ def test_result_does_not_depend_on_the_lines_that_a_node_has_built(seed, monkeyp
 
         assert answer == restored(command, after_ms), (step, command)
         for members in [random_set(rng) for _ in range(2)]:
-            assert reading.machine.turns.next_queues(members, 9) == by_search(store, members), (step, command)
+            assert store.dispatcher.next_queues(members, 9) == by_search(store, members), (step, command)
         if step % 20 == 0:
             assert reading.state() == restored.state()
             restored.machine.restore(restored.state())

@@ -7,6 +7,7 @@ _STORE = "services.queue.replicated.store:QueueStore"
 _LIFE_CYCLE = "services.queue.replicated.life_cycle"
 _NEW_MESSAGE = "services.queue.replicated.messages:new_message"
 _GROUPS = "services.queue.delivery.message_groups"
+_DISPATCHER = "services.queue.delivery.dispatcher:Dispatcher"
 _CONSUMING = "services.queue.local.consuming"
 _WAITING = "services.queue.local.waiting"
 
@@ -18,10 +19,7 @@ _IS_THERE = """\
             message = self.store.messages.get(int(delivery["msg_id"]))
 """
 _BURY = "        dead_letter(store, context, queue, message_id, message, reason=reason, is_late=is_late)\n"
-_RETURNED = """\
-    store.announce(context, queue, back)
-    return "ready"
-"""
+_ANNOUNCE = "self._announce(queue)"
 
 BUGS = (
     Bug(
@@ -98,12 +96,11 @@ BUGS = (
     ),
     Bug(
         "returned_message_goes_to_the_end",
-        "services.queue.replicated.state:Queue.enter",
-        "if message.receipt:",
+        "services.queue.delivery.lanes:Lanes.add",
+        "if is_returned:",
         "if False:",
         group="queue",
         symptom="a message that came back is overtaken by later ones",
-        also=(("services.queue.replicated.state:Lane.note_removed", "if not message.receipt:", "if True:"),),
     ),
     Bug(
         "dead_letter_is_lost",
@@ -156,8 +153,8 @@ BUGS = (
     Bug(
         "expired_message_is_not_counted",
         f"{_LIFE_CYCLE}:requeue",
-        "        queue.counters.expired += 1\n",
-        "",
+        "store.expire(",
+        "store.drop(",
         group="queue",
         symptom="the counters do not add up",
     ),
@@ -171,24 +168,24 @@ BUGS = (
     ),
     Bug(
         "end_of_a_visibility_wakes_nobody",
-        f"{_LIFE_CYCLE}:requeue",
-        _RETURNED,
-        _RETURNED.replace("    store.announce(context, queue, back)\n", ""),
+        f"{_DISPATCHER}.on_changed",
+        _ANNOUNCE,
+        f"(old and old.state == IN_FLIGHT) or {_ANNOUNCE}",
         group="queue",
         symptom="a consumer sleeps on although a message came back",
     ),
     Bug(
         "end_of_a_delay_wakes_nobody",
-        f"{_LIFE_CYCLE}:end_delay",
-        "    store.announce(context, queue, message)\n",
-        "",
+        f"{_DISPATCHER}.on_changed",
+        _ANNOUNCE,
+        f"(old and old.state == 1) or {_ANNOUNCE}",  # 1 is `DELAYED`, which the module does not import.
         group="queue",
         symptom="a consumer sleeps on although a delayed message became ready",
     ),
     Bug(
         "end_of_a_pause_wakes_nobody",
-        f"{_STORE}.set",
-        "if queue.settings.paused:",
+        f"{_DISPATCHER}.on_configured",
+        "if before.paused:",
         "if False:",
         group="queue",
         symptom="consumers sleep on although their queue is delivered from again",
@@ -211,8 +208,8 @@ BUGS = (
     ),
     Bug(
         "first_queue_starves_the_others",
-        "services.queue.delivery.dequeuing:Dequeuer._take_turn",
-        "queue.turn = store.last_turn = store.last_turn + 1",
+        "services.queue.delivery.turns:Turns.take_turn",
+        "queue.turn = self.last_turn = self.last_turn + 1",
         "pass",
         group="queue",
         symptom="a set delivers from a queue with a backlog, while another of its queues waits",

@@ -62,7 +62,7 @@ async def test_retry_leaves_no_pending_work_outside_the_snapshot(sqs):
         await sqs.received(url, **RETRY)
 
     store = sqs.node.machine.inner.store
-    assert (store.changed_groups, store.changed_queues) == ({}, {})
+    assert (store.dispatcher.changed_groups, store.changed_queues) == ({}, {})
 
 
 async def test_empty_attempt_id_is_rejected(sqs):

@@ -1,0 +1,160 @@
+"""Decides which message each message group offers, and when.
+
+An open group has one *active* message in the lanes of its queue, and its other ready messages are *held up*. The next
+one joins the end of its lane. So groups take turns regardless of their size.
+
+A change only notes its group. `activate` visits the noted groups after the command, in the order of their notes.
+"""
+
+from itertools import islice
+
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+
+from ..replicated.limits import DUE_PER_ENTRY_MAX, RECHECKED_PER_ENTRY_MAX
+from ..replicated.messages import READY, Message
+from ..replicated.state import Queue
+from .lanes import Found
+from .limiter import Limiter
+from .message_groups import MessageGroups
+from .stored import Stored
+
+#: Scanning this many messages counts as one unit of work.
+SCANNED_PER_WORK = 8
+
+
+def groups_of(queue: Queue) -> MessageGroups:
+    if queue.groups is None:
+        queue.groups = MessageGroups()
+    return queue.groups
+
+
+class GroupTurns:
+    def __init__(self, store: Stored, limiter: Limiter) -> None:
+        self._store = store
+        self._limiter = limiter
+        #: The groups that may need another active message (a dict as an ordered set).
+        self.noted: dict[tuple[Queue, str], None] = {}
+        #: Queue -> the position up to which its held-up messages were checked against new rules for their groups.
+        self.rechecks: dict[str, int] = {}
+
+    def on_changed(self, queue: Queue, name: str, message_id: int, old: Message | None, new: Message | None) -> None:
+        groups = queue.groups or groups_of(queue)
+        if old is not None:
+            is_held_up = groups.leave(name, message_id, old)
+            queue.held_up -= is_held_up
+            if old.state == READY and not is_held_up:
+                queue.lanes.remove(message_id, old, self._store.messages)
+        if new is not None:
+            groups.enter(name, message_id, new)
+            queue.held_up += new.state == READY
+        # Groups are served in the order of their notes. A new, delayed message must not get its group ahead.
+        if old is not None or (new is not None and new.state == READY):
+            self.noted[queue, name] = None
+
+    def activate(self, context: ApplyContext) -> dict[Queue, None]:
+        """Gives each noted group that is open an active message. Returns the queues that have got one.
+
+        Expired messages at the head of a group are dropped on the way. Otherwise each of them would be activated
+        and dropped in a log entry of its own.
+        """
+        store, now_ms = self._store, self._store.time_ms
+        budget = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, store.expiry_budget)
+        activated: dict[Queue, None] = {}
+        for queue, name in self.noted:
+            groups = queue.groups
+            group = None if groups is None else groups.ready_of(name)
+            if groups is None or group is None or group.active:
+                if queue.scopes is not None:
+                    self._limiter.stop_timer(queue, name, now_ms)
+                continue
+            if not (
+                groups.is_free(name, group) if queue.scopes is None else self._limiter.admits(queue, name, now_ms)
+            ):
+                continue
+            while (position := group.first_waiting()) is not None:
+                message_id = groups.id_at(position)
+                message = store.messages[message_id]
+                if message.state != READY:
+                    break
+                may_expire = message.expires_ms or queue.settings.message_ttl_ms
+                if not may_expire or not left or not store.is_expired(queue, message):
+                    groups.set_active(group, position)
+                    self._offer(queue, message_id, message)
+                    activated[queue] = None
+                    break
+                store.expire(queue, message_id, message)
+                left -= 1
+        self.noted.clear()
+        if left < budget:
+            store.expiry_budget -= budget - left
+            context.spend(budget - left)
+        return activated
+
+    def _offer(self, queue: Queue, message_id: int, message: Message) -> None:
+        # A move's message goes ahead of the newer ones. Otherwise a slow move would never finish this group.
+        scope = queue.move_scope
+        goes_first = scope is not None and queue.ready > scope.ready and scope.includes(message_id, message)
+        queue.lanes.add(message_id, message, is_returned=message.receipt > 0, goes_first=goes_first)
+        queue.held_up -= 1
+        if queue.settings.message_ttl_ms:
+            self._store.changed_queues[queue] = None
+
+    def withdraw(self, queue: Queue, message_id: int, active: Message) -> None:
+        """Makes an active message wait in its group again. The group loses its turn."""
+        self.on_changed(queue, active.group, message_id, active, active)
+        if queue.settings.message_ttl_ms:
+            self._store.changed_queues[queue] = None
+
+    def use_turn(self, queue: Queue, name: str, message_id: int, active: Message) -> Found | None:
+        """Returns the message that a group delivers when its active message is first in a queue with limits.
+        Returns None if the group has closed since it got the turn, for example by a lower limit."""
+        is_open = self._limiter.obstacle_of(queue, name, self._store.time_ms) is None
+        rival = self.rival_of(queue, name) if is_open else None
+        if is_open and rival is None:
+            return message_id, active
+        self.withdraw(queue, message_id, active)
+        return rival
+
+    def rival_of(self, queue: Queue, name: str) -> Found | None:
+        """Returns an earlier message that was requeued after the group got its active message, or None. That needs a
+        concurrency above 1."""
+        assert queue.groups is not None, "the queue has a message of this group"
+        group = queue.groups.ready_of(name)
+        position = None if group is None else group.first_waiting()
+        if group is None or position is None or position > group.active:
+            return None
+        first = self._deliverable_at(queue, queue.groups, position)
+        return first if first is not None and first[1].receipt else None
+
+    def next_in_batch(self, queue: Queue, name: str) -> Found | None:
+        """Returns the message that may follow another one of its group in the same response, or None."""
+        if queue.scopes is not None and self._limiter.obstacle_of(queue, name, self._store.time_ms, in_batch=True):
+            return None
+        assert queue.groups is not None, "the queue has had a message of this group"
+        group = queue.groups.ready_of(name)
+        position = None if group is None else group.first_waiting()
+        return None if position is None else self._deliverable_at(queue, queue.groups, position)
+
+    def _deliverable_at(self, queue: Queue, groups: MessageGroups, position: int) -> Found | None:
+        message_id = groups.id_at(position)
+        message = self._store.messages[message_id]
+        return (
+            (message_id, message) if message.state == READY and not self._store.is_expired(queue, message) else None
+        )
+
+    def recheck(self, context: ApplyContext, queue: Queue, groups_max: int) -> None:
+        """Notes further groups of a queue in `rechecks`, in the order of their held-up messages."""
+        groups, after = queue.groups, self.rechecks.pop(queue.name)
+        if groups is None:
+            return
+        for scanned, position in enumerate(islice(groups.waiting.after(after), RECHECKED_PER_ENTRY_MAX), 1):
+            self.noted[queue, self._store.messages[groups.id_at(position)].group] = None
+            if scanned == RECHECKED_PER_ENTRY_MAX or len(self.noted) >= groups_max:
+                self.rechecks[queue.name] = position
+                context.spend(len(self.noted) + scanned // SCANNED_PER_WORK)
+                return
+
+    def start_recheck(self, context: ApplyContext, queue: Queue) -> None:
+        self.rechecks[queue.name] = 0
+        self.recheck(context, queue, RECHECKED_PER_ENTRY_MAX)

@@ -1,0 +1,79 @@
+"""The delivery order of the messages that a queue *offers*: those without a group, and one of each open group.
+
+A queue has one *lane* per priority, and higher priorities are delivered first. Within a lane, returned messages come
+first, oldest first, because they were already at the front. The others follow in the order of their arrival.
+"""
+
+from collections.abc import Iterator
+
+from mufakat_server.common.structures.sorted_set import SortedSet
+
+from ..replicated.messages import Message
+from ..storage.message_table import MessageTable
+from .fifo import Fifo
+
+#: A message id and its record.
+Found = tuple[int, Message]
+
+
+class Lane:
+    __slots__ = ("fresh", "priority", "returned")
+
+    def __init__(self, priority: int) -> None:
+        self.priority = priority
+        #: The messages that wait for their turn. It may have stale ids, which are those of removed messages.
+        self.fresh = Fifo()
+        #: The requeued messages that go ahead of `fresh`. It has no stale ids.
+        self.returned: SortedSet[int] = SortedSet()
+
+
+class Lanes:
+    __slots__ = ("by_priority",)
+
+    def __init__(self) -> None:
+        #: One lane per priority that was used, highest priority first.
+        self.by_priority: dict[int, Lane] = {}
+
+    def of(self, priority: int) -> Lane:
+        """Returns the lane, and creates it if necessary."""
+        if priority not in self.by_priority:
+            self.by_priority = dict(sorted([*self.by_priority.items(), (priority, Lane(priority))], reverse=True))
+        return self.by_priority[priority]
+
+    def add(self, message_id: int, message: Message, *, is_returned: bool, goes_first: bool = False) -> None:
+        """`goes_first` puts a message that is not returned ahead of the others of its kind."""
+        lane = self.by_priority.get(message.priority) or self.of(message.priority)
+        if is_returned:
+            lane.returned.add(message_id)
+        elif goes_first:
+            lane.fresh.prepend(message_id)
+        else:
+            lane.fresh.append(message_id)
+
+    def remove(self, message_id: int, message: Message, messages: MessageTable) -> None:
+        lane = self.by_priority[message.priority]
+        if message.receipt and message_id in lane.returned:
+            lane.returned.remove(message_id)
+        else:
+            lane.fresh.remove(message_id, messages.__contains__)
+
+    def first(self, messages: MessageTable) -> Found | None:
+        for lane in self.by_priority.values():
+            while (message_id := lane.returned.first() or lane.fresh.first()) is not None:
+                if (message := messages.get(message_id)) is not None:
+                    return message_id, message
+                lane.fresh.pop()
+        return None
+
+    def heads(self, messages: MessageTable, *, both: bool) -> Iterator[int]:
+        """Yields the first id of each lane. With `both`, the first id behind its returned messages follows."""
+        for lane in self.by_priority.values():
+            if (returned := lane.returned.first()) is not None:
+                yield returned
+            if (both or returned is None) and (fresh := lane.fresh.head(messages.__contains__)) is not None:
+                yield fresh
+
+    def take_parts(self) -> list[object]:
+        """Removes all ids. Returns the old data in small parts, for the caller to free gradually."""
+        lanes, self.by_priority = self.by_priority.values(), {}
+        return [part for lane in lanes for part in (*lane.fresh.parts(), *lane.returned.take_parts())]

@@ -1,0 +1,53 @@
+"""Tells a move which messages it may take. A move is not a delivery, so it keeps the order but ignores the limits."""
+
+from collections.abc import Iterator
+
+from ..replicated.messages import Message
+from ..replicated.state import Queue
+from ..replicated.store import QueueStore
+from .lanes import Found
+
+
+def heads(store: QueueStore, queue: Queue) -> Iterator[Found]:
+    """Yields the next message to deliver of each priority, highest first, and then that of a closed group."""
+    for message_id in queue.lanes.heads(store.messages, both=False):
+        yield message_id, store.messages[message_id]
+    if head := _head_of_closed_group(store, queue):
+        yield head
+
+
+def maybe_withdraw(store: QueueStore, queue: Queue, message_id: int, head: Message) -> bool:
+    """Returns True if another message of its group must go before one of the `heads`, which then stops being one."""
+    turns = store.dispatcher.group_turns
+    if queue.scopes is None or not head.group or turns.rival_of(queue, head.group) is None:
+        return False
+    turns.withdraw(queue, message_id, head)
+    return True
+
+
+def is_blocked(store: QueueStore, queue: Queue) -> bool:
+    """Returns True if the rest of the queue's move cannot continue until a message group is free."""
+    groups, scope = queue.groups, queue.move_scope
+    if groups is None or not queue.held_up or _head_of_closed_group(store, queue) is not None:
+        return False
+    if scope is None:
+        return queue.ready == queue.held_up
+    if not 0 < scope.ready <= queue.held_up or scope.ready > groups.waiting.rank(scope.before_id):
+        return False
+    # All remaining messages are held up. If the group of the first has an active message, the move can take that.
+    first = store.messages.get(groups.id_at(groups.waiting.first() or 0))
+    group = None if first is None else groups.ready_of(first.group)
+    return group is None or not group.active
+
+
+def _head_of_closed_group(store: QueueStore, queue: Queue) -> Found | None:
+    """Returns the oldest held-up message if only a delivery limit holds it back."""
+    groups = queue.groups
+    if queue.scopes is None or groups is None or (position := groups.waiting.first()) is None:
+        return None
+    message_id = groups.id_at(position)
+    message = store.messages[message_id]
+    group = groups.ready_of(message.group)
+    assert group is not None, message_id
+    is_next = groups.is_free(message.group, group) and group.first_waiting() == position
+    return (message_id, message) if is_next else None
