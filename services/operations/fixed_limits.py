@@ -109,7 +109,7 @@ _QUEUE = (
     FixedLimit(
         "exception_bytes_max", EXCEPTION_BYTES_MAX, "rejects",
         "Bytes of the exceptions of all queues: the name of the message group, and 250 more.",
-        lambda machine: machine.store.limiter.exception_bytes,
+        lambda machine: machine.store.dispatcher.usage.exception_bytes,
     ),
     FixedLimit(
         "moves_max", MOVES_MAX, "rejects",
@@ -140,7 +140,7 @@ _QUEUE = (
     FixedLimit(
         "lists_bytes_max", LISTS_BYTES_MAX, "evicts",
         "Bytes of the recently used lists of `queues`. An evicted list is written to the log again.",
-        lambda machine: machine.store.lists.bytes,
+        lambda machine: machine.store.dispatcher.lists.bytes,
     ),
     _cancellations(lambda context: len(local_queues(context).undelivered)),
 )  # fmt: skip
