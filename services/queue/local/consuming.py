@@ -56,9 +56,9 @@ class ConsumerFields(TypedDict, total=False):
 
 
 def consumer_args(call: Call[QueueMachine], consumer: str | None) -> ConsumerFields:
-    """Returns the `Dequeue` fields that identify the consumer. Returns {} while an older node cannot read them."""
+    """Returns the `Dequeue` fields that identify the consumer. Returns {} if it has no name and no address."""
     name = consumer or call.asked_from
-    if name is None or call.node().machine.version < Dequeue.FIELDS_SINCE["consumer"]:
+    if name is None:
         return {}
     return {"consumer": name, "node": call.context.node_id}
 

@@ -31,7 +31,7 @@ REPEAT_MS_MAX = 86_400_000
 POLL_S = 0.5
 
 
-def dated_commands(command: Send, dates: Sequence[Moment | None], now_ms: int, version: int) -> tuple[Send, Send]:
+def dated_commands(command: Send, dates: Sequence[Moment | None], now_ms: int) -> tuple[Send, Send]:
     """Takes a command in which each date is a delay from now. Returns the command to propose, and the command that
     identifies a retry. The latter has dates in place of the delays, because these differ on each attempt."""
     proposed, asked = messages_of(command), messages_of(command)
@@ -41,7 +41,7 @@ def dated_commands(command: Send, dates: Sequence[Moment | None], now_ms: int, v
             asked[index] = replace(asked[index], delay_ms=date_ms)
             # Do not store a date that has passed. Its message would stay delayed until the next `ReachDate`, and
             # later messages of the same message group could be delivered before it.
-            if version >= ReachDate.SINCE and date_ms > now_ms:
+            if date_ms > now_ms:
                 proposed[index] = replace(proposed[index], delay_ms=0, date_ms=date_ms)
     return _with_messages(command, proposed), _with_messages(command, asked)
 

@@ -52,7 +52,7 @@ class AbandonedDeliveries(Cancellations[Delivery]):
     """Requeues the unacknowledged messages of consumers that disconnected from this node."""
 
     def __init__(self, node: Replica[QueueMachine], background: Background) -> None:
-        super().__init__(node, self._give_back, lambda delivery: unseen(delivery[:2]), background)
+        super().__init__(node, _give_back, lambda delivery: unseen(delivery[:2]), background)
         #: The deliveries of broken connections that are still in their grace period.
         self._in_grace_period: dict[Unacked, None] = {}
 
@@ -76,16 +76,14 @@ class AbandonedDeliveries(Cancellations[Delivery]):
             for delivery in unchanged:
                 self.add(delivery[:2], delivery)
 
-    def _give_back(self, deliveries: tuple[Delivery, ...]) -> GiveBack:
-        version = self._node.machine.version
-        # Make these deliveries count towards `max_deliveries`, but only if all nodes support the field for that.
-        seen = version >= GiveBack.FIELDS_SINCE["seen"]
-        due_ms = tuple(due_ms for _, _, due_ms in deliveries)
-        return GiveBack(
-            tuple((message_id, receipt) for message_id, receipt, _ in deliveries),
-            seen=seen,
-            due_ms=due_ms if version >= GiveBack.FIELDS_SINCE["due_ms"] else (),
-        )
+
+def _give_back(deliveries: tuple[Delivery, ...]) -> GiveBack:
+    """These deliveries count towards `max_deliveries`."""
+    return GiveBack(
+        tuple((message_id, receipt) for message_id, receipt, _ in deliveries),
+        seen=True,
+        due_ms=tuple(due_ms for _, _, due_ms in deliveries),
+    )
 
 
 class Unacked:

@@ -32,7 +32,7 @@ async def send(
     context, node, has_dates = call.context, call.node(), any(dates)
     if has_dates:
         now_ms = context.host_state.wall_clock.now_ms()
-        command, asked = dated_commands(command, dates, now_ms, node.machine.version)
+        command, asked = dated_commands(command, dates, now_ms)
     if may_lack_space(context, node):
         await _check_nodes(call, command, asked or command)
     result: SendResult = await call.replicate_at(node, command, asked)

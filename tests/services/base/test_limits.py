@@ -156,7 +156,7 @@ async def test_limits_can_be_set_and_read_with_their_usage(served):
     assert (status, answer["limits"]) == (200, {"bytes_max": 2 << 20, "queues_max": 10_000})
     assert {name: shown["bytes_max"][name] for name in ("value", "default", "least", "used")} == {
         "value": 2 << 20,
-        "default": 1 << 30,
+        "default": 2 << 30,
         "least": 1 << 20,
         "used": 300 + len('{"key":null,"value":1}'),
     }

@@ -14,7 +14,7 @@ def queue():
 
 @pytest.fixture
 async def not_upgraded(over):
-    """A server at the first log version, as during a rolling upgrade."""
+    """A server at the lowest log version that serves, as during a rolling upgrade."""
     async with queues(over) as served:
         yield served
 

@@ -9,6 +9,7 @@ from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.protocols.http.routes import FAST_PATH
@@ -101,6 +102,7 @@ class Queues:
 async def queues(over: Over = over_http, **settings: Any) -> AsyncIterator[Queues]:
     """Serves only the queue group on a loopback port. `over` can wrap the client to use another transport."""
     node = LoneNode()
+    node.log.apply(RaiseVersion(FLOOR))
     metrics = Metrics()
     known = Settings(**{"groups": ("queue",), "cluster": {"node1": ("127.0.0.1", 8100)}, **settings})
     context = NodeContext(settings=known, metrics=metrics, boot="b", nodes={"queue": node})

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.queue.replicated import messages
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Extend
 from tests.helpers import eventually
@@ -25,16 +24,6 @@ async def test_peek_shows_the_consumer_name_or_else_the_client_address(served):
     assert await consumers_of(served) == [(name, "node1") for name in ("worker-3", "127.0.0.1", "worker-4")]
     assert await consumers_of(served, "ready") == [(None, None)]
     await consumer.close()
-
-
-async def test_consumer_name_is_not_logged_until_all_nodes_are_upgraded(not_upgraded):
-    """Delivery keeps working during a rolling upgrade."""
-    await not_upgraded.ok("push", {"queue": "q", "payload": 0})
-
-    told = await not_upgraded.ok("deq", {"queue": "q", "consumer": "worker-3"})
-
-    assert told["payload"] == 0
-    assert not_upgraded.node.applied[-1] == encode_command(Dequeue("q", waits=True))
 
 
 def test_messages_share_one_consumer_object_even_after_a_restore(queue):

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.admission import capacity
 from mufakat_server.services.queue.delivery import group_turns
 from mufakat_server.services.queue.inspection import queries
@@ -317,23 +316,5 @@ async def test_invalid_combination_gets_400_and_changes_nothing(served, operatio
     assert list(served.node.machine.inner.snapshot())[1:] == before
 
 
-@pytest.mark.parametrize(
-    ("operation", "body"),
-    [
-        ("config", {"concurrency": 0}),
-        ("config", {"group_burst": 1, "dry_run": True}),
-        ("config", {"group": "a", "paused": True}),
-        ("nack", {"msg_id": "1", "receipt": "1", "delay": 1, "hold": "queue"}),
-    ],
-    ids=str,
-)
-async def test_new_field_gets_an_error_while_a_member_is_older(not_upgraded, operation, body):
-    not_upgraded.node.log.apply(RaiseVersion(17))
-
-    assert (await not_upgraded.post(operation, body))[1]["reason"] == "not_ready"
-
-
 async def test_settings_can_be_sent_back_while_a_member_is_older(not_upgraded):
-    not_upgraded.node.log.apply(RaiseVersion(17))
-
     assert (await not_upgraded.ok("config", (await not_upgraded.get("stats"))[1]["settings"]))["ok"]

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from mufakat_server.services.queue.replicated.commands import ReachDate
 from tests.services.queue.server import Queues
 from tests.tiers import STREAM_AT_NIGHT
 
@@ -29,13 +30,12 @@ def pass_to(served: Queues, after_s: float) -> None:
     [("push", {"queue": "default", "payload": 1}), ("enq", {"value": 1}), ("enq_batch", {"payload": 1})],
 )
 async def test_message_is_delivered_exactly_at_not_before(served, path, body):
-    """The date is converted to a delay, because the log version does not support dates yet."""
     message = {**body, "not_before": AT_EIGHT}
     await served.ok(path, {"messages": [message]} if path == "enq_batch" else message)
 
-    served.node.log.advance(UNTIL_EIGHT_MS - 1)
+    served.node.log.apply(ReachDate(NOW_S * 1000 + UNTIL_EIGHT_MS - 1))
     before = await served.ok("deq")
-    served.node.log.advance(1)
+    served.node.log.apply(ReachDate(NOW_S * 1000 + UNTIL_EIGHT_MS))
 
     assert before["reason"] == "empty"
     assert (await served.ok("deq"))["ok"]

@@ -5,12 +5,9 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.local import requeuing
 from mufakat_server.services.queue.local.parts import local_queues
-from mufakat_server.services.queue.replicated.commands import GiveBack
 from mufakat_server.services.server.web_app import STREAMS
 from tests.helpers import eventually
 from tests.services.queue.consumer import Consumer
@@ -26,7 +23,6 @@ def quick(monkeypatch):
 @pytest.fixture
 async def served():
     async with queues() as served:
-        served.node.apply(encode_command(RaiseVersion(GiveBack.FIELDS_SINCE["due_ms"])))
         yield served
 
 
@@ -198,19 +194,6 @@ async def test_concurrent_consumers_get_equal_numbers_of_messages(served):
         await eventually(lambda: served.wait_lists.waiting == 2)
 
     assert len(first.messages) == len(second.messages) == 5
-
-
-async def test_abandoned_delivery_is_not_counted_until_all_nodes_are_upgraded():
-    """During a rolling upgrade, every node must be able to read every entry."""
-    async with queues() as served:
-        consumer = await consumer_with(served, 1)
-
-        await consumer.close()
-
-        (message,) = consumer.messages
-        unseen = encode_command(GiveBack(((int(message["msg_id"]), message["receipt"]),)))
-        await eventually(lambda: served.node.applied[-1] == unseen)
-        assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 1
 
 
 @pytest.mark.long

@@ -51,11 +51,11 @@ class StreamLimits(Struct):
     frame_bytes: int
     #: Maximum size of the responses that the client has not read yet.
     unread_bytes: int
-    #: The longest wait that the option `timeout_ms` can get. A node without this field rejects that option.
+    #: The longest wait that the option `timeout_ms` can get.
     timeout_ms: int
     #: Maximum size of a frame whose only request is one of the `LARGE_OPERATIONS` of the cache.
     cache_frame_bytes: int
-    #: Maximum number of waiting requests of each operation. A node without this field counts them in `requests`.
+    #: Maximum number of waiting requests of each operation.
     waiting: int
 
 
