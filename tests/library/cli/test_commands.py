@@ -139,6 +139,8 @@ SESSIONS = {
         queue delete K --yes        -> 5! no queue `K`
     """,
     "a message is found by its text and by its id": r"""
+        queue peek K                -> 5! There is no queue
+        queue peek K --state dead   -> 5! There is no queue
         queue send K apple          -> (?P<apple>\d+)
         queue send K pear           -> (?P<pear>\d+)
         queue send K pineapple      -> (?P<pineapple>\d+)

@@ -450,8 +450,11 @@ def peek_command(cluster: Cluster, msg_id: str | None, limit: int | None, **filt
 
     def pages() -> Iterator[Page]:
         for page in cluster.pages("queue.peek", "messages", limit, page_max=PEEK_MAX, msg_id=msg_id, **filters):
-            if msg_id and not page["messages"]:
-                raise NotFound(f"There is no message {msg_id}.")
+            if not page["messages"]:
+                # The page of a missing queue looks like that of an empty one.
+                stats_of(cluster, filters["queue"])
+                if msg_id:
+                    raise NotFound(f"There is no message {msg_id}.")
             yield page
 
     def cells_of(page: Page) -> Cells:
