@@ -65,6 +65,8 @@ class Applicant:
         self._new_incarnation = new_incarnation
         #: The reason why this node cannot take part in the group, or "".
         self.reason = reasons.reverted("") if core.admission.joining == REVERTED else ""
+        #: True if `reason` ends by itself once other nodes respond. Any other reason needs an operator.
+        self.waits_for_peers = False
         #: The members that had data according to `members_file`. A new group needs their replies.
         self.recorded: Mapping[NodeId, str] = {}
         #: The leader's id and address, as reported by peers.
@@ -122,6 +124,7 @@ class Applicant:
         """Handles one round. Returns the leader's admission, the term and the vote with which a founder or an
         invited disk starts, or None."""
         core, admission = self._core, self._core.admission
+        self.waits_for_peers = False
         for id, reply in replies.items():
             self._hint = (reply.leader, reply.address) if reply.address else self._hint
             if reply.leader and (id, reply.incarnation) in core.configuration.incarnations:
@@ -137,9 +140,10 @@ class Applicant:
         if core.log.last_index:
             self.reason = self._why_rejected(replies)
             return admitting
-        self.reason = "" if admitting else self._why_no_founder(replies)
         if admitting:
+            self.reason = ""
             return admitting
+        self.reason, self.waits_for_peers = self._why_no_founder(replies)
         start = JoinReply(EMPTY, max((reply.term for reply in replies.values()), default=0), core.id)
         if self.reason:
             # An invited disk must not create a group either, so `may_found` does not change.
@@ -149,28 +153,28 @@ class Applicant:
         self._leader_seen_ms = core.now_ms
         return start
 
-    def _why_no_founder(self, replies: Replies) -> str:
-        """Returns the reason why this empty node must not create the group, or "" if it may."""
+    def _why_no_founder(self, replies: Replies) -> tuple[str, bool]:
+        """Returns the reason why this empty node must not create the group ("" if it may), and `waits_for_peers`."""
         settings, id = self._settings, self._core.id
         if refusals := _with(replies, REFUSED) or _with(replies, OTHER_CLUSTER):
-            return refusals[0].reason
+            return refusals[0].reason, False
         if self._core.admission.joining:
             has_leader = any(reply.leader for reply in replies.values())
-            return reasons.ADMISSION_PENDING if has_leader else reasons.GROUP_EXISTS
+            return reasons.ADMISSION_PENDING if has_leader else reasons.GROUP_EXISTS, has_leader
         if silent := sorted(self.recorded.keys() - replies.keys() - {id}):
-            return reasons.recorded_members(silent, settings.members_file)
+            return reasons.recorded_members(silent, settings.members_file), False
         silent = sorted(settings.founders.keys() - replies.keys() - {id})
         if settings.bootstrap == "backup":
-            return reasons.backup_needs(silent) if silent else reasons.WAITS_FOR_BACKUP
+            return reasons.backup_needs(silent) if silent else reasons.WAITS_FOR_BACKUP, bool(silent)
         if settings.joins or id not in settings.founders:
-            return reasons.NO_LEADER_YET if silent else reasons.JOIN_FORBIDS
+            return reasons.NO_LEADER_YET if silent else reasons.JOIN_FORBIDS, bool(silent)
         if settings.bootstrap == "all":
             silent = sorted({*silent, *(settings.added.keys() - settings.undeployed - replies.keys() - {id})})
-            return reasons.all_needed(silent) if silent else ""
+            return reasons.all_needed(silent) if silent else "", True
         needed, running = quorum_size(len(settings.founders)), len(settings.founders) - len(silent)
         if running < needed:
-            return reasons.majority_needed(sorted(settings.founders), needed=needed, running=running)
-        return ""
+            return reasons.majority_needed(sorted(settings.founders), needed=needed, running=running), True
+        return "", True
 
     def _why_rejected(self, replies: Replies) -> str:
         """Returns the reason why the group does not accept this node's data, or "" if none is known."""

@@ -160,10 +160,10 @@ class Joining:
         while True:
             try:
                 pause_s = await self._step()
-                self._report(self._applicant.reason)
+                self._report(self._applicant.reason, needs_operator=not self._applicant.waits_for_peers)
             except OSError as error:
                 pause_s = CHECK_SECONDS
-                self._report(f"could not save what this node knows about its group: {error}")
+                self._report(f"could not save what this node knows about its group: {error}", needs_operator=False)
             await asyncio.sleep(pause_s)
 
     async def _step(self) -> float:
@@ -253,7 +253,8 @@ class Joining:
                 "could not save the identity or the members", group=self._group, error=str(error)
             )
 
-    def _report(self, reason: str) -> None:
+    def _report(self, reason: str, *, needs_operator: bool) -> None:
         if reason and reason != self._condition.admission_problem:
             logger.warning("cannot join the group", group=self._group, reason=reason)
         self._condition.admission_problem = reason
+        self._condition.admission_needs_operator = needs_operator and bool(reason)

@@ -19,6 +19,7 @@ from ..storage.disk_queue import DiskQueue
 
 #: A node is not ready if more committed entries than this are waiting to be applied.
 READY_LAG_MAX = 1000
+NO_MEMBER = "this node is not a member of the group; add it with `mufakat member add`, or stop it"
 
 
 class NodeStatus(CoreStatus, frozen=True, kw_only=True):
@@ -70,6 +71,8 @@ class NodeStatus(CoreStatus, frozen=True, kw_only=True):
     restored_payloads: int = 0
     verified_payload_bytes: int = 0
     payload_file_bytes: int = 0
+    #: True if the group does not accept this node until an operator acts.
+    needs_operator: bool = False
 
     @property
     def ready(self) -> bool:
@@ -105,12 +108,15 @@ class StatusReporter:
     def status(self, now_ms: int, stalls: int) -> NodeStatus:
         group_id = reported_group_id(self._core)
         core, payloads = self._core.status(), self._snapshotter.reader
+        reason, condition = self._not_ready_reason(core), self._condition
+        is_rejected = condition.admission_needs_operator and reason == condition.admission_problem
         return NodeStatus(
             **asdict(core),
             group=self._group,
             applied_index=self._applier.applied_index,
             cluster_time_ms=self._core.estimated_time_ms(now_ms),
-            not_ready_reason=self._not_ready_reason(core),
+            not_ready_reason=reason,
+            needs_operator=is_rejected or reason == NO_MEMBER,
             connected=self._reach.connected_peers(),
             proposals=len(self._proposals),
             reads=len(self._reads),
@@ -186,7 +192,7 @@ class StatusReporter:
         if self._core.id in core.learners:
             return "this node is still a learner; it votes and serves clients after it has caught up"
         if self._core.id not in core.voters:
-            return "this node is not a member of the group; add it with `mufakat member add`, or stop it"
+            return NO_MEMBER
         # `incarnation` is the random id of this node's data directory, which the Raft configuration records. Until
         # that configuration is applied here, the applied state may refer to an earlier node with the same node id.
         # `admitted` cannot replace this check, because it is True from the start on any node that has data.

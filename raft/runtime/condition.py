@@ -16,6 +16,8 @@ class Condition:
     admitted: bool = True
     #: The reason why this node was rejected or is not admitted yet; otherwise empty. `Joining` sets it.
     admission_problem: str = ""
+    #: True if that reason does not end by itself. `Joining` sets it.
+    admission_needs_operator: bool = False
     #: True after a start, until the state machine has the snapshot and the entries from the disk. `Loading` sets it.
     is_loading: bool = False
     #: True once the state has everything that the group had committed at this node's start, and the log version has

@@ -96,6 +96,8 @@ class GroupStatus(GroupHealth, kw_only=True):
     heard_commit_index: int
     cluster_time_ms: int
     not_ready_reason: str
+    #: True if the group does not accept this node until an operator acts, as `not_ready_reason` says.
+    needs_operator: bool
     connected: list[str]
     proposals: int
     reads: int

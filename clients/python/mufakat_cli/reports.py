@@ -34,6 +34,8 @@ class GroupReport(Struct, frozen=True):
     #: Number of payloads that the node knows to be damaged or missing on its disk.
     damaged_payloads: int = 0
     ready: bool = False
+    #: True if the group does not accept the node until an operator acts. A node of 0.4.0 does not report it.
+    needs_operator: bool = False
     voters: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
     #: The peers to which the node has a connection.

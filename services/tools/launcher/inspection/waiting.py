@@ -238,8 +238,7 @@ def _all_reasons(member: LocalNode) -> dict[str, str]:
 def _obstacle(view: LocalView, member: LocalNode, reasons: dict[str, str]) -> str:
     """Returns why the node needs an operator, or "" if it may become ready by itself."""
     groups = [group for group in reasons if group]
-    # A reason names a command if the node cannot remove the cause. All releases report such reasons.
-    if advice := [reasons[group] for group in groups if "`mufakat " in reasons[group]]:
+    if advice := [reasons[group] for group in groups if (state := member.report_of(group)) and state.needs_operator]:
         return f"{member.id} is not ready: {advice[0]}."
     if lost := [group for group in groups if not view.has_majority(group)]:
         return f"{member.id} cannot become ready without a majority. {' '.join(view.absences(*lost))}"
