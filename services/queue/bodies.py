@@ -19,7 +19,19 @@ from mufakat_server.common.names import Name, NewName, check_name, check_spellin
 from .delivery.queue_sets import QueueSet, Source
 from .inspection.queries import STATES, Cursor, parse_cursor
 from .inspection.query_results import StateName
-from .replicated.commands import Ack, AckBatch, AckThen, Cancel, Enqueue, EnqueueBatch, Nack, Purge, Reject, rows_of
+from .replicated.commands import (
+    Ack,
+    AckBatch,
+    AckThen,
+    Cancel,
+    Enqueue,
+    EnqueueBatch,
+    Nack,
+    Purge,
+    Reject,
+    rows_of,
+    until_started_of,
+)
 from .replicated.limits import (
     BATCH_MAX,
     DELAY_MS_MAX,
@@ -53,8 +65,11 @@ Receipt = Annotated[str, Meta(min_length=1, max_length=64)]
 MessageGroup = Annotated[Name | None, Meta(description="delivered in order, by default one message at a time")]
 DedupId = Annotated[Name | None, Meta(description="while this id is reserved, duplicates are not enqueued")]
 Dedup = Annotated[
-    Literal["until_done", "window"] | None,
-    Meta(description="reserve `dedup_id` until the message is done (default), or for the queue's `dedup_window`"),
+    Literal["until_done", "until_started", "window"] | None,
+    Meta(
+        description="reserve `dedup_id` until the message is done (default), only while it waits, or for the queue's "
+        "`dedup_window`"
+    ),
 ]
 Reason = Annotated[Annotated[str, Meta(max_length=REASON_MAX)] | None, Meta(description="a reason, shown by peek")]
 Hold = Annotated[
@@ -348,12 +363,14 @@ def _message_of(request: NewMessage, queue: str, payload: bytes, bounds: Bounds,
         until_done = request.dedup != "window"
     if request.headers:
         headers = plain_payload(Raw(msgspec.json.encode(request.headers)), f"{path}headers", HEADERS_BYTES_MAX)
-    return Enqueue(queue, payload, request.priority, delay_ms, ttl_ms, group, dedup_id, until_done, headers)
+    fields = (queue, payload, request.priority, delay_ms, ttl_ms, group, dedup_id, until_done, headers)
+    return Enqueue(*fields, until_started=request.dedup == "until_started")
 
 
 def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
     check_queue(body.queue, bounds.queues, bounds.name_bytes_max)
-    return EnqueueBatch(*rows_of(_messages_of(body.messages, "messages", body.queue, bounds)))
+    messages = _messages_of(body.messages, "messages", body.queue, bounds)
+    return EnqueueBatch(*rows_of(messages), until_started=until_started_of(messages))
 
 
 def _messages_of(items: list[EnqItem], field: str, queue_default: str, bounds: Bounds) -> list[Enqueue]:
@@ -378,7 +395,8 @@ def ack_then_of(body: AckBody, bounds: Bounds) -> AckThen:
     done = ack_of(body)
     if isinstance(done, AckBatch) or body.then is None:
         raise bad_request("The field `then` requires a single `msg_id`.")
-    return AckThen(done.msg_id, done.receipt, *rows_of(_messages_of(body.then, "then", QUEUE_DEFAULT, bounds)))
+    messages = _messages_of(body.then, "then", QUEUE_DEFAULT, bounds)
+    return AckThen(done.msg_id, done.receipt, *rows_of(messages), until_started=until_started_of(messages))
 
 
 def ack_of(body: AckBody) -> Ack | AckBatch:

@@ -27,8 +27,8 @@ from .queue_admin import DeadLetters as DeadLetters
 from .schedules import Scheduling
 
 Arguments = ParamSpec("Arguments")
-#: How long a `dedup_id` blocks duplicates: until the message is done, or for the queue's `dedup_window`.
-Dedup = Literal["until_done", "window"]
+#: How long a `dedup_id` blocks duplicates: until the message is done, while it waits, or for the `dedup_window`.
+Dedup = Literal["until_done", "until_started", "window"]
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -206,7 +206,8 @@ class Queue(Receiving, Administering, Scheduling, Moving):
             ttl: seconds until the message expires, including the `delay`.
             group: the message group. Its messages are delivered in order, by default one at a time.
             dedup_id: a deduplication id. While it is in use, no other message with this id is enqueued.
-            dedup: how long the `dedup_id` is in use: `until_done`, or `window` for the queue's `dedup_window`.
+            dedup: how long the `dedup_id` is in use: `until_done`, `until_started` (only while the message waits,
+                so that a change during its run causes one more run), or `window` for the queue's `dedup_window`.
             headers: metadata, which the consumer gets as `Message.headers`.
 
         Returns:

@@ -8,10 +8,13 @@ from typing import Any, Literal
 
 from ._arguments import seconds, text
 from ._client_base import ClientBase
+from ._connection.unsupported import ask_if_supported
 from ._values import as_stored, from_stored
 
 #: Selects which messages are sent late if they became due while the cluster was down.
 Missed = Literal["none", "last", "all"]
+#: Which message with the same `dedup_id` makes a schedule skip its run: an unfinished one, or only a waiting one.
+ScheduleDedup = Literal["until_done", "until_started"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +46,7 @@ class Schedule:
     skipped: int = 0
     group: str | None = None
     dedup_id: str | None = None
+    dedup: ScheduleDedup = "until_done"
 
 
 class Scheduling:
@@ -65,6 +69,7 @@ class Scheduling:
         ttl: float | None = None,
         group: str | None = None,
         dedup_id: str | None = None,
+        dedup: ScheduleDedup = "until_done",
     ) -> datetime:
         """Makes the cluster send a recurring message, even while this program is not running::
 
@@ -81,6 +86,7 @@ class Scheduling:
             payload, delay, priority, ttl: as in `send`, for each message.
             group: a message group. The runs are then delivered in order, one at a time.
             dedup_id: a run is skipped while the queue has an unfinished message with this id.
+            dedup: with `until_started`, a run is skipped only while that message waits, and not while it runs.
 
         Returns:
             The due time of the next message.
@@ -99,8 +105,13 @@ class Scheduling:
             body["group"] = text(group, "group")
         if dedup_id is not None:
             body["dedup_id"] = text(dedup_id, "dedup_id")
+        if dedup != "until_done":
+            if dedup_id is None:
+                raise ValueError("`dedup` requires a `dedup_id`.")
+            body["dedup"] = dedup
         body |= {"delay": seconds(delay, "delay"), "priority": priority}
-        return datetime.fromisoformat((await self.client.calls.ask("queue.schedule", body))["next_due"])
+        answer = await ask_if_supported(self.client.calls, "queue.schedule", body, "dedup")
+        return datetime.fromisoformat(answer["next_due"])
 
     async def unschedule(self, name: str) -> bool:
         """Deletes a schedule of any queue. Returns False if it does not exist. Messages already sent are kept."""
@@ -134,6 +145,7 @@ def _schedule(fields: dict[str, Any]) -> Schedule:
         fields["skipped_total"],
         fields["group"],
         fields["dedup_id"],
+        fields.get("dedup") or "until_done",
     )
 
 

@@ -163,7 +163,7 @@ MIXED_SLOTS_SINCE = 20
 #: `ReportDisk` for its disk.
 REPORTS_SINCE = 20
 
-# Version 21.
+# Version 21. Queue: `until_started` of `Enqueue`, `EnqueueBatch`, `AckThen` and `Schedule`.
 
 
 class UnknownCommand(ValueError):

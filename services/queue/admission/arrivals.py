@@ -140,8 +140,10 @@ def details_of(new: Enqueue, version: int) -> Details | None:
     # A message stores its `dedup_id` only with `until_done`. Otherwise, the queue stores the id.
     group, dedup_id, headers = new.group, new.dedup_id if new.until_done else "", new.headers
     if group and new.delay_ms and new.queue.endswith(FIFO) and version >= FIFO_SINCE:
-        return Details(group, dedup_id, headers=headers, keeps_position=True)
-    return Details(group, dedup_id, headers=headers) if group or dedup_id or headers else None
+        return Details(group, dedup_id, headers=headers, keeps_position=True, until_started=new.until_started)
+    if group or dedup_id or headers:
+        return Details(group, dedup_id, headers=headers, until_started=new.until_started)
+    return None
 
 
 def first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:

@@ -1,13 +1,15 @@
 """Deduplication: tracks the reserved `dedup_id`s of a queue. A new message with a reserved id is not enqueued.
 
-An id is reserved in one of two ways:
+An id is reserved in one of three ways:
 
 - Until done: as long as the message is in the queue and is not a dead letter. The message is the id's *holder*.
   Snapshots do not store these reservations, because they can be derived from the messages.
+- Until started: the same, but a message in flight is no holder. It becomes one again if it waits for a retry,
+  because its next run still covers a duplicate.
 - For a window: for a fixed time (`dedup_window`) after the enqueue, even if the message is gone. The module
   `dedup_windows` has these reservations.
 
-An id can get a second holder if a dead letter is requeued or a message is moved here from another queue. The id is
+An id can get a second holder if a message is requeued, redriven or moved here from another queue. The id is
 then reserved until all holders are done.
 """
 
@@ -18,6 +20,7 @@ from mufakat_server.common.structures.large_dict import TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
 
 from ..replicated.limits import DEDUP_HOLDERS_CHECKED_MAX
+from ..replicated.messages import Message
 from .dedup_windows import DedupWindow
 
 
@@ -49,6 +52,14 @@ class DedupIds:
                 self._queued[dedup_id] = SortedSet(sorted((-holders, -message_id)))
         elif -message_id not in holders:
             holders.add(-message_id)
+
+    def update(self, message_id: int, old: Message | None, new: Message | None) -> None:
+        """Reserves or releases the id of a changed message. `old` is None for a new one, and `new` for a removal."""
+        before, after = "" if old is None else old.reserved_id, "" if new is None else new.reserved_id
+        if before and not after:
+            self.release(before, message_id)
+        elif after and not before:
+            self.reserve_until_done(after, message_id)
 
     def take_parts(self) -> Sequence[object]:
         """Releases the ids of all holders. Returns the old data in small parts, for the caller to free gradually."""

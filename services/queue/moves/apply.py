@@ -168,4 +168,6 @@ def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
     details = message.details or NO_DETAILS
     source = "" if details.source == to.name else details.source
     dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""
-    return Details(details.group, dedup_id, headers=details.headers, source=source)
+    return Details(
+        details.group, dedup_id, headers=details.headers, source=source, until_started=details.until_started
+    )

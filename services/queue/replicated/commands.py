@@ -30,6 +30,7 @@ NewFields = tuple[str, bytes, int, int, int]
 More = tuple[str, str, bool, bytes]
 _new_fields = attrgetter("queue", "payload", "priority", "delay_ms", "ttl_ms")
 _more = attrgetter("group", "dedup_id", "until_done", "headers")
+_until_started = attrgetter("until_started")
 _NO_MORE: More = ("", "", False, b"")
 
 
@@ -38,7 +39,9 @@ class Enqueue(Command[EnqueueResult], frozen=True):
 
     OP = "enq"
     DESCRIPTION = Description("queue.enq", "queue")
-    FIELDS_SINCE: ClassVar = {"group": 7, "dedup_id": 7, "until_done": 7, "headers": 7, "date_ms": 8}
+    FIELDS_SINCE: ClassVar = {
+        "group": 7, "dedup_id": 7, "until_done": 7, "headers": 7, "date_ms": 8, "until_started": 21,
+    }  # fmt: skip
     queue: str
     payload: bytes
     #: 0 to 9, higher first.
@@ -54,6 +57,8 @@ class Enqueue(Command[EnqueueResult], frozen=True):
     headers: bytes = b""
     #: If not 0, the message is delayed until the leader's clock reaches this Unix time. `delay_ms` is then ignored.
     date_ms: int = 0
+    #: Only with `until_done`: duplicates are not dropped while this message is in flight.
+    until_started: bool = False
 
 
 class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
@@ -61,7 +66,7 @@ class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
 
     OP = "enq_batch"
     DESCRIPTION = Description("queue.enq_batch", "messages")
-    FIELDS_SINCE: ClassVar = {"more": 7, "begins": 7, "dates_ms": 8}
+    FIELDS_SINCE: ClassVar = {"more": 7, "begins": 7, "dates_ms": 8, "until_started": 21}
     messages: tuple[NewFields, ...]
     #: The optional fields of each message. Empty if no message has any.
     more: tuple[More, ...] = ()
@@ -69,6 +74,8 @@ class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
     begins: bool = True
     #: The `date_ms` of each message. Empty if no message has a date.
     dates_ms: tuple[int, ...] = ()
+    #: The `until_started` of each message. Empty if it is false for all.
+    until_started: tuple[bool, ...] = ()
 
 
 class ReachDate(Command[CommandResult], frozen=True):
@@ -192,13 +199,14 @@ class AckThen(Command[EnqueueBatchResult], frozen=True):
     OP = "ack_then"
     DESCRIPTION = Description("queue.ack", "msg_id", numbered("message"))
     SINCE = 7
-    FIELDS_SINCE: ClassVar = {"dates_ms": 8}
+    FIELDS_SINCE: ClassVar = {"dates_ms": 8, "until_started": 21}
     msg_id: int
     receipt: str | None
     #: See `EnqueueBatch`.
     messages: tuple[NewFields, ...]
     more: tuple[More, ...] = ()
     dates_ms: tuple[int, ...] = ()
+    until_started: tuple[bool, ...] = ()
 
 
 Send = Enqueue | EnqueueBatch | AckThen
@@ -211,14 +219,26 @@ def messages_of(command: Send) -> list[Enqueue]:
     if not command.more and not command.dates_ms:
         return [*starmap(Enqueue, command.messages)]
     count = len(command.messages)
-    rows = zip(command.messages, command.more or (_NO_MORE,) * count, command.dates_ms or (0,) * count, strict=True)
-    return [Enqueue(*new, *more, date_ms) for new, more, date_ms in rows]
+    rows = zip(
+        command.messages,
+        command.more or (_NO_MORE,) * count,
+        command.dates_ms or (0,) * count,
+        command.until_started or (False,) * count,
+        strict=True,
+    )
+    return [Enqueue(*new, *more, date_ms, until_started) for new, more, date_ms, until_started in rows]
 
 
 def rows_of(messages: Sequence[Enqueue]) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
     """Returns the fields `messages` and `more` of a batch."""
     more = tuple(map(_more, messages))
     return tuple(map(_new_fields, messages)), () if more.count(_NO_MORE) == len(more) else more
+
+
+def until_started_of(messages: Sequence[Enqueue]) -> tuple[bool, ...]:
+    """Returns the field `until_started` of a batch."""
+    flags = tuple(map(_until_started, messages))
+    return flags if True in flags else ()
 
 
 class Nack(Command[NackResult], frozen=True):

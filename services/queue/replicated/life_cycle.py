@@ -137,7 +137,9 @@ def _forward_dead_letter(
         return False
     before = dead.details or NO_DETAILS
     dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
-    details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
+    details = Details(
+        before.group, dedup_id, before.failure, before.headers, queue.name, until_started=before.until_started
+    )
     if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes, context.version):
         return False
     if to.dead_bytes and dead_letters.exceeded(store, to):

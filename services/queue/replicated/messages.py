@@ -131,6 +131,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     last_attempt_receipt: int = 0
     #: If not 0, sweeps compare this number instead of the id (see `sweeps.scope`).
     serial: int = 0
+    #: If true, the `dedup_id` is not reserved while the message is in flight.
+    until_started: bool = False
 
     @property
     def reserved_id(self) -> str:
@@ -220,6 +222,14 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     @property
     def group(self) -> str:
         return "" if self.details is None else self.details.group
+
+    @property
+    def reserved_id(self) -> str:
+        """The `dedup_id` that the message reserves in its current state, or ""."""
+        details = self.details
+        if details is None or self.state == DEAD or (self.state == IN_FLIGHT and details.until_started):
+            return ""
+        return details.reserved_id
 
     @property
     def since_ms(self) -> int:

@@ -233,8 +233,8 @@ class QueueStore:
             queue.bytes += size
             self.bytes += size
         if new.details is not None:
-            if new.state == DEAD and (dedup_id := new.details.reserved_id):
-                queue.ids.release(dedup_id, message_id)
+            if new.details.dedup_id:
+                queue.ids.update(message_id, old, new)
             self._count_for_source(new, 1)
         if old.details is not None:
             self._count_for_source(old, -1)
@@ -345,17 +345,15 @@ class QueueStore:
         without = msgspec.structs.replace(message.details, dedup_id="")
         self.move(queue, message_id, message, msgspec.structs.replace(message, details=without))
 
-    def redriven_details(self, context: ApplyContext, queue: Queue, message_id: int, dead: Message) -> Details | None:
-        """Returns the details of a dead letter after a redrive, and reserves its `dedup_id` again."""
+    def redriven_details(self, context: ApplyContext, queue: Queue, dead: Message) -> Details | None:
+        """Returns the details of a dead letter after a redrive."""
         before = dead.details or NO_DETAILS
         dedup_id = before.dedup_id
         if dedup_id and context.version < REQUEUE_SINCE and queue.ids.holders_of(dedup_id):
             dedup_id = ""
         arrived_ms = context.time_ms if context.version >= AGES_SINCE else 0
         kept = Details(before.group, dedup_id, headers=before.headers, source=before.source, arrived_ms=arrived_ms)
-        if kept.reserved_id:
-            queue.ids.reserve_until_done(dedup_id, message_id)
-        return self._requeued(context, kept)
+        return self._requeued(context, msgspec.structs.replace(kept, until_started=before.until_started))
 
     def _requeued(self, context: ApplyContext, details: Details) -> Details | None:
         """Returns the details of a redriven or moved message, with a position at the end of its message group."""
@@ -368,14 +366,14 @@ class QueueStore:
     def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
         assert message.details is not None, "the message has details"
         self._count_for_source(message, 1)
-        if message.state != DEAD and (dedup_id := message.details.reserved_id):
-            queue.ids.reserve_until_done(dedup_id, message_id)
+        if message.details.dedup_id:
+            queue.ids.update(message_id, None, message)
 
     def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
         assert message.details is not None, "the message has details"
         self._count_for_source(message, -1)
-        if message.state != DEAD and (dedup_id := message.details.reserved_id):
-            queue.ids.release(dedup_id, message_id)
+        if message.details.dedup_id:
+            queue.ids.update(message_id, message, None)
 
     def _count_for_source(self, message: Message, change: int) -> None:
         """Updates `by_source`. A message that has failed again is a dead letter of its current queue instead."""

@@ -94,7 +94,8 @@ def _fired(
     fields = (spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms)
     context.spend(len(firing.due))
     for due_ms, due_headers in zip(firing.due, headers, strict=True):
-        details = details_of(Enqueue(*fields, spec.group, spec.dedup_id, True, due_headers), context.version)
+        new = Enqueue(*fields, spec.group, spec.dedup_id, True, due_headers, until_started=spec.until_started)
+        details = details_of(new, context.version)
         details_bytes = 0 if details is None else details.counted_bytes
         if spec.dedup_id and first_with(store, spec.queue, spec.dedup_id) is not None:
             outcome, skipped = "skipped", skipped + 1

@@ -1,6 +1,6 @@
 """Request structs of the schedule operations, and their conversion to commands."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Literal
 
 from msgspec import Meta, Raw, Struct
 from msgspec.structs import replace
@@ -16,6 +16,7 @@ from .due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
 PAGE_MAX = 100
 EVERY_S_MIN = 1
 
+ScheduleDedup = Literal["until_done", "until_started"]
 Cron = Annotated[str, Meta(max_length=CRON_MAX)]
 Every = Annotated[float, Meta(ge=EVERY_S_MIN, le=DELAY_MS_MAX / 1000)]
 
@@ -40,6 +41,9 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
     ttl: Annotated[Ttl | None, Meta(description="must be longer than `delay`")] = None
     group: MessageGroup = None
     dedup_id: Annotated[Name | None, Meta(description="skip a run while a message with this id is unfinished")] = None
+    dedup: Annotated[
+        ScheduleDedup | None, Meta(description="`until_started`: skip only while that message waits")
+    ] = None
 
 
 class UnscheduleBody(Struct, forbid_unknown_fields=True):
@@ -62,6 +66,8 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
         raise bad_request("The body must contain exactly one of `cron` and `every`.")
     if body.ttl and body.ttl <= body.delay:
         raise bad_request("The field `ttl` must be longer than `delay`, or the message would expire undelivered.")
+    if body.dedup is not None and body.dedup_id is None:
+        raise bad_request("The field `dedup` requires a `dedup_id`.")
     spec = Schedule(
         body.name,
         body.queue,
@@ -77,6 +83,7 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
         0,
         "" if body.group is None else check_name(body.group, "group", name_bytes_max),
         "" if body.dedup_id is None else check_name(body.dedup_id, "dedup_id", name_bytes_max),
+        body.dedup == "until_started",
     )
     return replace(spec, next_ms=_first_of(spec))
 

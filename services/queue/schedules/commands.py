@@ -28,7 +28,7 @@ class Schedule(Command[ScheduleResult], frozen=True):
     OP = "schedule"
     DESCRIPTION = Description("queue.schedule", "name")
     SINCE = 7
-    FIELDS_SINCE: ClassVar = {"group": 9, "dedup_id": 9}
+    FIELDS_SINCE: ClassVar = {"group": 9, "dedup_id": 9, "until_started": 21}
     name: str
     #: The fields of the message; see `Enqueue`.
     queue: str
@@ -44,9 +44,10 @@ class Schedule(Command[ScheduleResult], frozen=True):
     #: The start of the schedule, and the first due time after the start.
     since_ms: int
     next_ms: int
-    #: More fields of the message. The `dedup_id` is reserved until the message is done.
+    #: More fields of the message. Their `until_done` is always true.
     group: str = ""
     dedup_id: str = ""
+    until_started: bool = False
 
 
 class Unschedule(Command[UnscheduleResult], frozen=True):

@@ -50,6 +50,7 @@ class Schedule(Struct, kw_only=True):
     ttl: float | None
     group: str | None
     dedup_id: str | None
+    dedup: bodies.ScheduleDedup | None
     cron: str | None
     zone: str
     #: Interval in seconds.
@@ -148,6 +149,7 @@ def _shown(known: ScheduleState) -> Schedule:
         ttl=spec.ttl_ms / 1000 or None,
         group=spec.group or None,
         dedup_id=spec.dedup_id or None,
+        dedup=("until_started" if spec.until_started else "until_done") if spec.dedup_id else None,
         cron=spec.cron or None,
         zone=spec.zone,
         every=spec.every_ms / 1000 or None,

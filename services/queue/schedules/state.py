@@ -129,11 +129,13 @@ class Schedules:
         yield ["schedules", last_revision]
         for each in schedules:
             said, *fields = astuple(each)
-            if said.group or said.dedup_id or each.skipped:
+            # Nodes with an older log version cannot read the later fields, so omit those that are unused.
+            if said.until_started:
                 yield ["schedule", astuple(said), *fields]
+            elif said.group or said.dedup_id or each.skipped:
+                yield ["schedule", astuple(said)[:-1], *fields]
             else:
-                # Nodes with log version 8 cannot read these three fields.
-                yield ["schedule", astuple(said)[:-2], *fields[:-1]]
+                yield ["schedule", astuple(said)[:-3], *fields[:-1]]
 
     def restore(self, record: list[Any]) -> None:
         match record:

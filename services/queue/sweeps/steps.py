@@ -58,7 +58,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
             state=READY,
             receipt=0,
             deliveries=0,
-            details=store.redriven_details(context, queue, message_id, dead),
+            details=store.redriven_details(context, queue, dead),
         )
         store.move(queue, message_id, dead, fresh)
         moved, after_id = moved + 1, message_id

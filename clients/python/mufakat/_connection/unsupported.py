@@ -3,36 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from itertools import count
 from typing import Any
 
 from ..backoff import BETWEEN_CALLS
 from ..errors import MufakatError, Refused
+from .calls import Calls
 
 #: A request that a node does not support is repeated for this time, because that node may just be starting.
 UNSUPPORTED_SECONDS = 1.0
 #: The response of a newer node whose group still has older members.
 NOT_UPGRADED = "Some nodes of the group do not support this request yet; upgrade all of them first."
-#: The start of an older node's response to a new field.
-UNKNOWN_FIELD = "There is no field"
-
-#: `Calls.ask` or `Calls.ask_until_answered`.
-Ask = Callable[..., Awaitable[dict[str, Any]]]
+#: The start of an older node's response to a new field of a body, and of a query string.
+UNKNOWN_FIELD, UNKNOWN_PARAMETER = "There is no field", "There is no parameter"
 
 
-async def ask_if_supported(ask: Ask, operation: str, body: Mapping[str, Any], field: str) -> dict[str, Any]:
-    """Sends a request with the new `field`. Raises `Refused` with the reason `unsupported` if a node is too old.
+async def ask_if_supported(
+    calls: Calls, operation: str, body: Mapping[str, Any], field: str, *, changes: bool = True
+) -> dict[str, Any]:
+    """Like `Calls.ask`. If the body has the new `field` and a node is too old for it, raises `Refused` with the
+    reason `unsupported`.
 
     A cluster that has just started also answers `NOT_UPGRADED`, so the request is repeated for a short time.
     """
+    if field not in body:
+        return await calls.ask(operation, body, changes=changes)
     loop = asyncio.get_running_loop()
     until_s = None
     for attempt in count(1):
         try:
-            return await ask(operation, body, final=(NOT_UPGRADED,))
+            return await calls.ask(operation, body, changes=changes, final=(NOT_UPGRADED,))
         except MufakatError as error:
-            if error.detail.startswith(f"{UNKNOWN_FIELD} `{field}`"):
+            if error.detail.startswith((f"{UNKNOWN_FIELD} `{field}`", f"{UNKNOWN_PARAMETER} `{field}`")):
                 raise unsupported(field) from error
             if error.detail != NOT_UPGRADED:
                 raise

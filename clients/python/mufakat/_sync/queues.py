@@ -20,7 +20,7 @@ from ..messages import RETRY, Draft, Payload
 from ..moves import Move
 from ..queue_admin import DeadLetter, GroupLimits
 from ..queues import Dedup, Worker
-from ..schedules import Missed, Schedule
+from ..schedules import Missed, Schedule, ScheduleDedup
 from .calls import BlockingCalls
 
 Arguments = ParamSpec("Arguments")
@@ -307,6 +307,7 @@ class Queue(Receiving):
         ttl: float | None = None,
         group: str | None = None,
         dedup_id: str | None = None,
+        dedup: ScheduleDedup = "until_done",
     ) -> datetime:
         """Schedules a recurring message, which continues after this program exits. Returns the next due time."""
         scheduling = self._queue.schedule(
@@ -321,6 +322,7 @@ class Queue(Receiving):
             ttl=ttl,
             group=group,
             dedup_id=dedup_id,
+            dedup=dedup,
         )
         return self._portal.run(scheduling)
 

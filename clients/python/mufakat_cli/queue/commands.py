@@ -36,7 +36,7 @@ from ..values import HELP, RAW_OPTION, Seconds, command_of, lines_of, looks_like
 from .admin import ADMINISTRATION, STATES, absent, stats_of
 from .limits import RATES, held_back, in_words, is_held_back, limit_of, rate_text
 from .moves import MOVES
-from .schedules import COMMANDS
+from .schedules import COMMANDS, UNTIL_STARTED_OPTION, dedup_of
 from .sets import find_held_back, source_from, with_set_options
 
 if TYPE_CHECKING:
@@ -111,6 +111,7 @@ for _each in (*ADMINISTRATION, *COMMANDS, *MOVES):
 @click.option("--ttl", type=Seconds(above=True, most=DELAY_SECONDS_MAX), help="Time until the message expires.")
 @click.option("--group", metavar="NAME", help="Message group. By default, its messages run one at a time.")
 @click.option("--once", "dedup_id", metavar="NAME", help="Skip if the queue has a message with this name.")
+@UNTIL_STARTED_OPTION
 @click.option("--header", "headers", metavar="NAME=TEXT", multiple=True, help="A message header. Can be repeated.")
 @click.option("--key", metavar="NAME", help="Idempotency key: a repeat within ten minutes enqueues nothing.")
 @with_cluster_and_json
@@ -130,11 +131,13 @@ def send_command(
     is_text: bool,
     is_raw: bool,
     has_lines: bool,
+    until_started: bool,
 ) -> None:
     if at is not None and delay is not None:
         raise click.UsageError("--at and --delay cannot be combined: both set the delivery time.")
     options: dict[str, Any] = {"delay": delay, "not_before": at, "priority": priority, "ttl": ttl, "group": group}
     options["headers"] = dict(map(_header, headers)) or None
+    options["dedup"] = dedup_of(dedup_id, until_started=until_started)
     if has_lines:
         if is_raw:
             raise click.UsageError("--raw and --lines cannot be combined: bytes have no lines. Use --text.")

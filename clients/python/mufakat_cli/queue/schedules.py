@@ -14,6 +14,17 @@ from ..values import HELP, RAW_OPTION, Seconds, value_of
 #: Maximum number of schedules in one request.
 PAGE_MAX = 100
 
+UNTIL_STARTED_OPTION = click.option(
+    "--until-started", is_flag=True, help="With --once, count only a waiting message, and not a running one."
+)
+
+
+def dedup_of(dedup_id: str | None, *, until_started: bool) -> str | None:
+    """Returns the request field `dedup` for the options --once and --until-started."""
+    if until_started and dedup_id is None:
+        raise click.UsageError("--until-started needs --once NAME, which names the duplicates.")
+    return "until_started" if until_started else None
+
 
 @click.command(
     "schedule",
@@ -39,12 +50,22 @@ PAGE_MAX = 100
 @click.option("--ttl", type=Seconds(above=True), help="Time until each message expires.")
 @click.option("--group", metavar="NAME", help="Message group. The runs are delivered in order, one at a time.")
 @click.option("--once", "dedup_id", metavar="NAME", help="Skip a run if the queue has a message with this name.")
+@UNTIL_STARTED_OPTION
 @with_cluster_and_json
 def schedule_command(
-    cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, is_raw: bool, **options: Any
+    cluster: Cluster,
+    name: str,
+    queue: str,
+    value: str,
+    *,
+    is_text: bool,
+    is_raw: bool,
+    until_started: bool,
+    **options: Any,
 ) -> None:
     if (options["cron"] is None) == (options["every"] is None):
         raise click.UsageError("Give exactly one of --cron and --every.")
+    options["dedup"] = dedup_of(options["dedup_id"], until_started=until_started)
     payload = value_of(value, is_text=is_text, is_raw=is_raw)
     response = cluster.ask("queue.schedule", name=name, queue=queue, payload=payload, **options)
     cluster.print_response(response, lambda: click.echo(response["next_due"]))
