@@ -432,14 +432,16 @@ class QueueClient(Client):
         visibility_s = self.random.choice(VISIBILITIES_S)
         body = {"msg_id": delivery.msg_id, "receipt": str(delivery.receipt), "visibility": visibility_s}
         asked = await self.request("/queue/extend", body)
-        if asked.told is None or not asked.told["ok"]:
-            self.held.pop(delivery.receipt, None)
         if asked.told is not None and asked.told.get("reason") == "message_cancelled":
             # The delivery stays active, and an ack would still succeed.
             self.world.count("queue: extend message_cancelled")
             if not any(each.msg_id == delivery.msg_id for each in self.record.cancels):
                 self.run.fail(f"{self.name} was told that {delivery} was cancelled, which nobody did")
+            # The log version decides whether the timeout has changed.
+            self._ended("extend", delivery, asked, None, visibility_s=visibility_s)
             return
+        if asked.told is None or not asked.told["ok"]:
+            self.held.pop(delivery.receipt, None)
         self._ended("extend", delivery, asked, asked.told, visibility_s=visibility_s)
 
     async def ack_all(self, deliveries: list[Delivery]) -> bool:

@@ -63,6 +63,8 @@ SLEEP_SHARE, SLEEPS_S = 0.2, (1.0, 3.0, 6.0)
 SICKNESSES, SICK_SHARE = ("hang_disk", "slow_disk", "slow_links", "lossy_links", "throttled", "wrong_clock"), 0.3
 #: Share of the seeds in which nodes get arbitrary verdicts. Safety must not depend on a verdict.
 MISJUDGED_SHARE = 0.2
+#: Share of the seeds with the queue in which workers of the library run during the faults.
+WORKERS_SHARE = 0.5
 #: Share of the seeds with frequent clock jumps.
 JUMPS_SHARE = 0.15
 #: Share of the seeds in which requests have deadlines (`raft.requests.deadlines`).
@@ -241,6 +243,9 @@ class Plan(SimpleNamespace):
         self._draw_sickness(may_last=group not in MODES)
         self._draw_sharing()
         self._draw_network(is_ordinary=not group)
+        #: True if bad workers are tried after the faults, and if they also run during the faults.
+        self.tries_workers = "queue" in self.groups and group != PAYLOADS
+        self.has_workers = self.tries_workers and Random(f"plan {seed}, workers").random() < WORKERS_SHARE
 
     @property
     def all_clients(self) -> int:

@@ -163,7 +163,7 @@ class Run:
         self.schedules = ScheduleClient(self, "schedules")
         self.moves = MoveClient(self, "moves")
         self.payloads = PayloadChecks(self) if plan.payload_limits else None
-        self.jobs = JobClient(self, "jobs") if "queue" in plan.groups and not self.payloads else None
+        self.jobs = JobClient(self, "jobs") if plan.has_workers else None
 
     def fail(self, text: str, error: BaseException | None = None) -> None:
         """Marks the run as failed. Only the first failure is kept."""
@@ -306,8 +306,8 @@ class Run:
         if "queue" in plan.groups:
             # Add them to `clients`, so that the run waits for their last requests before it checks the results.
             limited = [LimitClient(self, f"limited{number}") for number in range(LIMIT_CLIENTS)]
-            others = [self.payloads.client] if self.payloads else [self.schedules, *limited, self.jobs]
-            for client in (*others, self.moves):
+            others = [self.payloads.client] if self.payloads else [self.schedules, *limited]
+            for client in filter(None, (*others, self.jobs, self.moves)):
                 self.clients.append(client)
                 client.start()
 
@@ -370,7 +370,8 @@ class Run:
             within_s = CLEAR_S + self.schedules.clock_spread_s()
             self._until_told(self.schedules, self.schedules.is_kept, "each due time had its message", within_s)
             self._until_told(self.moves, self.moves.are_over, "all moves are over")
-            self._until_told(self.jobs, self.jobs.are_done, "the workers have run all jobs")
+            if self.jobs:
+                self._until_told(self.jobs, self.jobs.are_done, "the workers have run all jobs")
             drain = QueueClient(self, "drain")
             self._until_told(drain, lambda: queues_are_empty(drain), "all queues are empty")
             for trial in trials_of(drain):
@@ -537,7 +538,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
             run.mixed.applied() if run.mixed else nullcontext(),
             run.payloads.applied() if run.payloads else nullcontext(),
         ):
-            with run.limits.applied(), library_simulated(world) if run.jobs else nullcontext():
+            with run.limits.applied(), library_simulated(world) if run.plan.tries_workers else nullcontext():
                 run.run()
             if not group:
                 run_lasting_faults(run)
