@@ -197,13 +197,12 @@ class Settings(Struct):
     dedup_window: float
     dead_letter_queue: str | None
     labels: dict[str, str]
-    #: These are missing until all nodes support them.
-    concurrency: int | UnsetType = UNSET
-    per_second: float | UnsetType = UNSET
-    burst: int | UnsetType = UNSET
-    group_concurrency: int | UnsetType = UNSET
-    group_per_second: float | UnsetType = UNSET
-    group_burst: int | UnsetType = UNSET
+    concurrency: int
+    per_second: float
+    burst: int
+    group_concurrency: int
+    group_per_second: float
+    group_burst: int
 
 
 class QueueState(Struct, kw_only=True):

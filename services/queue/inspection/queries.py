@@ -24,7 +24,6 @@ from ..admission.capacity import unset_max_bytes
 from ..admission.dead_letters import fullest
 from ..delivery import views
 from ..delivery.views import HELD_UP, LimitName
-from ..replicated.commands import Configure
 from ..replicated.limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
 from ..replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
 from ..replicated.state import Queue, QueueSettings, iter_sorted
@@ -202,7 +201,7 @@ def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
     """Returns the settings with the names and units of `/queue/config`."""
     backs_off = shown.version >= BACKOFF_SINCE and not settings.is_set("retry_ms")
     dead = settings.dead_limits(shown.version)
-    result: SettingsResult = {
+    return {
         "visibility": settings.visibility_ms / 1000,
         "max_deliveries": settings.max_deliveries,
         "max_messages": settings.max_messages,
@@ -218,12 +217,6 @@ def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
         "dedup_window": settings.dedup_window_ms / 1000,
         "dead_letter_queue": settings.dead_letter_queue or None,
         "labels": dict(settings.labels),
-    }
-    if shown.version < Configure.FIELDS_SINCE["concurrency"]:
-        # `/queue/config` rejects the delivery limits, and a program may send back the settings that it has read.
-        return result
-    return {
-        **result,
         "concurrency": settings.concurrency,
         "per_second": settings.per_second,
         "burst": settings.burst,

@@ -26,12 +26,12 @@ class SettingsResult(TypedDict):
     dedup_window: float
     dead_letter_queue: str | None
     labels: dict[str, str]
-    concurrency: NotRequired[int]
-    per_second: NotRequired[float]
-    burst: NotRequired[int]
-    group_concurrency: NotRequired[int]
-    group_per_second: NotRequired[float]
-    group_burst: NotRequired[int]
+    concurrency: int
+    per_second: float
+    burst: int
+    group_concurrency: int
+    group_per_second: float
+    group_burst: int
 
 
 class QueueResult(TypedDict):
