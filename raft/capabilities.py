@@ -20,9 +20,6 @@ class ServicePeers(Protocol):
 
     def is_connected(self, peer: NodeId) -> bool: ...
 
-    def is_old(self, peer: NodeId) -> bool:
-        """Returns True if `peer` is connected and its release has no beacons."""
-
     async def ask_leader(self, question: bytes) -> bytes:
         """Returns the leader's `ServiceHooks.answer`, or empty bytes if no leader is known or no reply arrived."""
 

@@ -15,9 +15,6 @@ from ..core.types import NO_NODE, NodeId, Role
 from ..runtime.condition import Condition
 from .peer_messages import Beacon, Transport
 
-#: A node that supports this log version can decode beacons. An older node would discard their whole frame.
-BEACONS_SINCE = 9
-
 
 class Queries:
     """Implements `raft.capabilities.ServicePeers`, and passes the queries of peers to the service."""
@@ -57,10 +54,6 @@ class Queries:
 
     def is_connected(self, peer: NodeId) -> bool:
         return self._transport.is_connected(peer)
-
-    def is_old(self, peer: NodeId) -> bool:
-        version = self._transport.known_by(peer)
-        return version is not None and version < BEACONS_SINCE
 
     def send_beacon(self, peer: NodeId, question: bytes, body: bytes) -> bool:
         is_awaited = self._condition.admitted and self._transport.known_by(peer) is not None

@@ -27,9 +27,9 @@ The parts of a key are concatenated. A group or consumer name has a 4-byte lengt
 A checksum is the CRC-32 of the field or member (4 bytes). Scans use it as a cursor, which stays valid while the
 collection changes. Scores (8 bytes) and ids (16 bytes) are encoded to sort numerically.
 
-Log version 9 added the timed hash, whose fields can expire, and the second time of a consumer. A deadline is a Unix
-time in milliseconds (8 bytes). END is the highest checksum, so a timed hash stores a field with that checksum under
-the next lower one. All other fields are stored as in a hash, so the first expiry does not rewrite them.
+The fields of a timed hash can expire. A deadline is a Unix time in milliseconds (8 bytes). END is the highest
+checksum, so a timed hash stores a field with that checksum under the next lower one. All other fields are stored as
+in a hash, so the first expiry does not rewrite them.
 """
 
 import struct
@@ -40,7 +40,6 @@ from zlib import crc32
 
 from mufakat_server.common.json import encode
 from mufakat_server.common.wire import known_unpacker, pack_known
-from mufakat_server.services.base.replicated.versions import TIMES_SINCE
 
 from .replicated.collection import Collection, Page, size_of
 
@@ -120,12 +119,12 @@ def with_sorted_keys(value: Collection) -> Collection:
     return Collection(HASH).splice(0, 0, [*by_key], [*by_key.values()])
 
 
-def pack_consumer(seen_ms: int, active_ms: int, log_version: int) -> bytes:
-    return pack_known((seen_ms, active_ms) if log_version >= TIMES_SINCE else (seen_ms,))
+def pack_consumer(seen_ms: int, active_ms: int) -> bytes:
+    return pack_known((seen_ms, active_ms))
 
 
 def unpack_consumer(packed: bytes) -> tuple[int, int]:
-    """Returns the times of a consumer's last command and last delivery. An older record has one time for both."""
+    """Returns the times of a consumer's last command and last delivery. Log version 8 stored one time for both."""
     times = _unpack_times(packed)
     return times[0], times[-1]
 

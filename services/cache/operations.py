@@ -248,7 +248,7 @@ async def mput(call: Call[CacheMachine], body: bodies.PutManyBody) -> answers.Wr
     a copy.
     """
     context = call.context
-    # Omit empty tags, so that nodes of older releases can decode the item.
+    # Omit empty tags, as the fingerprints of stored idempotency keys do.
     items = tuple(item if item[-1] else item[:-1] for item in (bodies.item_of(context, each) for each in body.items))
     if len({key for key, *_ in items}) < len(items):
         raise bad_request("The field `items` contains a key twice; list each key once.")
@@ -287,11 +287,9 @@ async def invalidate(call: Call[CacheMachine], body: bodies.InvalidateBody) -> a
     The request takes one log entry.
     """
     command = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
-    node = call.node()
     local_cache(call.context).write_batcher.close()
-    # With `exact`, the reported count omits expired and already invalidated lines. Set it if all nodes support it.
-    exact = node.machine.version >= Invalidate.FIELDS_SINCE["exact"]
-    return done_of(await call.replicate_at(node, replace(command, exact=exact), command), answers.Invalidated)
+    # The fingerprints of stored idempotency keys omit `exact`.
+    return done_of(await call.replicate_at(call.node(), replace(command, exact=True), command), answers.Invalidated)
 
 
 async def _write(call: Call[CacheMachine], command: Delete | Incr, done: type[Done]) -> Done | NotKept:

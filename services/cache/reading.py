@@ -27,7 +27,6 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.command import Command, ResultT
-from mufakat_server.services.base.replicated.versions import ORDERED_SINCE
 
 from .answers import Found, Item, hit_of, item_of
 from .bodies import KeysBody, ReadBody, key_of, lease_ms_of
@@ -198,11 +197,9 @@ async def _read_together(
     call: Call[CacheMachine], coherence: Coherence, keys: Iterable[str]
 ) -> dict[str, Line | None]:
     """Reads keys again, all from one state of the replica. Call this after `_read_through_log`, which has made the
-    replica current. Returns nothing if the leader may run an older release."""
+    replica current."""
     await wait_settled(call, keys)
     node, store = replica_of(call.context), coherence.store
-    if node.machine.version < ORDERED_SINCE:
-        return {}
     lines = {key: store.line(key) for key in keys}
     expired = [key for key, line in lines.items() if line is None and store.has(key)]
     if expired and store.large is not None:
@@ -239,9 +236,6 @@ async def wait_released(call: Call[CacheMachine], index: int) -> None:
         RaftError: no leader has confirmed this in time.
     """
     node, settings = replica_of(call.context), call.context.settings
-    if node.machine.version < ORDERED_SINCE:
-        await barrier(call)
-        return
     extension = node.deadlines.extension(call.deadline_ms)
     try:
         async with step_timeout((settings.leader_wait_ms + node.removal_unknown_ms()) / 1000, extension):
@@ -252,8 +246,6 @@ async def wait_released(call: Call[CacheMachine], index: int) -> None:
 
 async def barrier(call: Call[CacheMachine]) -> int:
     """Returns the current cluster time, once no node can serve a line that was removed or has expired by then."""
-    if replica_of(call.context).machine.version < Barrier.SINCE:
-        return replica_of(call.context).cluster_time_ms()
     return (await _replicate_read(call, Barrier()))["time_ms"]
 
 

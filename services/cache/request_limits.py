@@ -8,13 +8,9 @@ from msgspec import Struct
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.settings.config import CACHE_FALLBACKS, Settings
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.versions import LARGE_REQUESTS_SINCE
 
-from . import GROUP
-
-#: The limits in older log versions that have no setting.
-_OLD_LIMITS = {"script_ms": 1_000, "patterns": 100}
-_OLD_DATA_BYTES = 32 << 20
+#: A command may read this much if its own limit comes from `body_bytes_max`.
+_DATA_BYTES_MIN = 32 << 20
 #: JSON is parsed without a pause, so a body is smaller than a Redis command. This fits 32 MiB as base64. The limit
 #: grows in proportion if values may be larger.
 JSON_BODY_BYTES_MAX = 48 << 20
@@ -53,22 +49,11 @@ class RequestLimits(Struct, frozen=True):
         return f"{what}; the limit is {getattr(self, field)} ({self.remedies[field]})"
 
 
-class LimitsByVersion(Struct, frozen=True):
-    """The limits of one node, from `LARGE_REQUESTS_SINCE` on and before it."""
-
-    current: RequestLimits
-    old: RequestLimits
-
-
 def limits_of(context: NodeContext) -> RequestLimits:
-    """Returns the limits that apply now. They change when the cache reaches `LARGE_REQUESTS_SINCE`."""
-    both = context.services.cache_limits
-    if not isinstance(both, LimitsByVersion):
-        settings = context.settings
-        both = LimitsByVersion(_build(settings, is_old=False), _build(settings, is_old=True))
-        context.services.cache_limits = both
-    node = context.nodes.get(GROUP)
-    return both.old if node is not None and node.machine.version < LARGE_REQUESTS_SINCE else both.current
+    limits = context.services.cache_limits
+    if not isinstance(limits, RequestLimits):
+        limits = context.services.cache_limits = _build(context.settings)
+    return limits
 
 
 def body_bytes_of(settings: Settings) -> int:
@@ -80,27 +65,22 @@ def body_bytes_of(settings: Settings) -> int:
 def body_too_large(settings: Settings) -> ApiError:
     bytes_max = body_bytes_of(settings)
     field = "value_bytes" if bytes_max < settings.cache_command_bytes_max else "command_bytes"
-    remedy = _build(settings, is_old=False).remedies[field]
+    remedy = _build(settings).remedies[field]
     detail = f"The body is over the limit of {bytes_max} bytes; send less at a time, or {remedy}."
     return ApiError(413, "too_large", detail)
 
 
-def _build(settings: Settings, *, is_old: bool) -> RequestLimits:
+def _build(settings: Settings) -> RequestLimits:
     values, remedies = {}, {}
     for field in ("key_bytes", "value_bytes", "items", "command_bytes", "script_ms", "patterns"):
         name = f"cache_{field}_max"
         value, remedy = getattr(settings, name), f"raise MUFAKAT_{name.upper()}"
         fallback = CACHE_FALLBACKS.get(name)
-        old_value = getattr(settings, fallback) if fallback else _OLD_LIMITS.get(field, value)
-        if is_old and old_value < value:
-            value, remedy = old_value, "finish the upgrade of all cache nodes"
-            if fallback:
-                remedy += f", or raise MUFAKAT_{fallback.upper()}"
-        elif fallback and old_value == value:
+        if fallback and getattr(settings, fallback) == value:
             remedy += f", or MUFAKAT_{fallback.upper()} if only that is set"
         values[field], remedies[field] = value, remedy
     if values["value_bytes"] == settings.value_bytes_max:
         values["element_bytes_min"] = settings.body_bytes_max
     if values["command_bytes"] == settings.body_bytes_max:
-        values["data_bytes_min"] = _OLD_DATA_BYTES
+        values["data_bytes_min"] = _DATA_BYTES_MIN
     return RequestLimits(**values, remedies=remedies)

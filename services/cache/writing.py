@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.raft.errors import NoLeader, NotKnownToAll, OutcomeUnknown, Reserved
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.replicated.versions import COPIES_SINCE, LARGE_REQUESTS_SINCE, since
+from mufakat_server.services.base.replicated.versions import COPIES_SINCE, since
 
 from .local.parts import local_cache
 from .local.write_batcher import WriteCommand
@@ -43,7 +43,7 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
     if machine.version < COPIES_SINCE:
         # Like all lines of that time, the value is protected once the version rises.
         command = _without_copies(command)
-    if size > WHOLE_BYTES_MAX and machine.version >= LARGE_REQUESTS_SINCE:
+    if size > WHOLE_BYTES_MAX:
         return write_batcher.on_result(command, await _write_in_pieces(call, command))
     # A variable for the store would keep it in memory through the traceback of a failed write.
     is_large_open = machine.inner.store.large is not None

@@ -4,22 +4,18 @@ Each operation proposes one command or makes one read, and converts the result t
 reports times on the cluster's replicated clock ("cluster time"). The operations convert them to seconds from now.
 """
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 import msgspec
-from msgspec.structs import replace
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.hooks import ServiceHooks
-from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.answers import NotKept, check, error_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import NO_NAMES, Event, Names, Operations, fields, get, post
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.room import SHORTAGES
@@ -51,7 +47,6 @@ from .local.waiting import LockWaits
 from .local.watching import LockWatches
 from .replicated.commands import Acquire, Release, Renew, RenewMany
 from .replicated.machine import OTHER_PERIOD, OTHER_SLOTS, LockMachine
-from .replicated.outcomes import renewed_many
 from .replicated.results import AcquireResult, GrantRow
 
 _LIMIT_DETAILS = {
@@ -202,7 +197,7 @@ def _failed(call: Call, result: AcquireResult) -> AcquireResult:
 async def release(call: Call[LockMachine], body: bodies.ReleaseBody) -> Released | NotHeld | NotKept:
     """Release a lock."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
-    result = await _change_hold(call, Release(key, owner, body.token, body.done))
+    result = await call.replicate(Release(key, owner, body.token, body.done))
     if result["ok"]:
         call.context.metrics.served.locks_released += 1
     return to_answer(result, Released, NotHeld)
@@ -214,7 +209,7 @@ async def release(call: Call[LockMachine], body: bodies.ReleaseBody) -> Released
 async def renew(call: Call[LockMachine], body: bodies.RenewBody) -> Granted | NotHeld | NotKept:
     """Renew a lock so that it expires `ttl` seconds from now."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
-    result = await _change_hold(call, Renew(key, owner, bodies.milliseconds(body.ttl), body.token))
+    result = await call.replicate(Renew(key, owner, bodies.milliseconds(body.ttl), body.token))
     return to_answer(in_seconds(result, _now_ms(call)), Granted, NotHeld)
 
 
@@ -232,32 +227,7 @@ async def renew_many(call: Call[LockMachine], body: bodies.RenewManyBody) -> Ren
     """
     context, ttl_ms = call.context, bodies.milliseconds(body.ttl)
     holds = tuple((bodies.key_of(each, context), bodies.owner_of(each, context), each.token) for each in body.locks)
-    if call.node().machine.version >= RenewMany.SINCE:
-        return to_answer(await call.replicate(RenewMany(holds, ttl_ms)), RenewedAll, NotAllRenewed)
-    commands = (Renew(key, owner, ttl_ms, token) for key, owner, token in holds)
-    results = await asyncio.gather(*(_change_hold(call, each, step) for step, each in enumerate(commands, 1)))
-    for result in results:
-        check(result)
-    return to_answer(renewed_many([result["ok"] for result in results]), RenewedAll, NotAllRenewed)
-
-
-async def _change_hold(call: Call[LockMachine], command: Release | Renew, step: int = 0) -> CommandResult:
-    """Replicates a release or a renewal, and returns its result. For `step`, see `Call.replicate`.
-
-    The oldest log format (version 0) cannot store a fencing token in these commands, so this node checks the token
-    first. A small race remains: the owner may acquire the lock again between the check and the command. The command
-    then releases or renews that newer grant.
-    """
-    node = call.node()
-    machine = node.machine
-    if command.token is None or machine.version > VERSION_0:
-        return await call.replicate(command, step=step)
-    await node.read_index(call.deadline_ms)
-    verdict = machine.inner.validate(command.key, command.token)
-    fits = verdict["ok"] and verdict["owner"] == command.owner
-    if fits or call.has_known_key():
-        return await call.replicate_at(node, replace(command, token=None), command, step=step)
-    return {"ok": False, "reason": "not_held"}
+    return to_answer(await call.replicate(RenewMany(holds, ttl_ms)), RenewedAll, NotAllRenewed)
 
 
 @lock.answers(

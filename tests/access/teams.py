@@ -49,8 +49,7 @@ def headers(team, key):
 
 @asynccontextmanager
 async def serving_teams(service):
-    async with serving_cluster(service, ("node1", "node2")) as cluster:
-        cluster.log.apply(RaiseVersion(OLD))
+    async with serving_cluster(service, ("node1", "node2"), version=OLD) as cluster:
         teams = Teams(cluster)
         teams.restart(A, B)
         yield teams

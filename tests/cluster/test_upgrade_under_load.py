@@ -1,4 +1,4 @@
-"""Upgrades real nodes of an earlier release one by one, while Redis clients use the same keys through all of them."""
+"""Upgrades real nodes of the last release one by one, while Redis clients use the same keys through all of them."""
 
 import time
 from collections import Counter
@@ -13,6 +13,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.cluster.tools import (
@@ -25,13 +26,11 @@ from tests.cluster.tools import (
     running_cluster,
     wait_until,
 )
+from tests.released import NEWEST
 from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
-#: Each release and its log version. The nodes of `8ce8e026` exchange writes with the leader's writer of another
-#: release. After `b5d9ecf4`, the writes change from `services.protocols.redis.writes.optimistic` to that writer.
-RELEASES = {"b5d9ecf4": 8, "8ce8e026": 9, "8ea5b5b5": 14}
 SCRIPT = "redis.call('rpush', KEYS[1], ARGV[1]) return redis.call('incr', KEYS[2])"
 #: Each write returns its position among the writes of its key.
 WRITES = {
@@ -41,8 +40,6 @@ WRITES = {
 }
 #: Each writer completes at least this many writes between two steps of the upgrade.
 WRITES_PER_STEP = 30
-#: The last release without sharers, 0.2.0.
-WITHOUT_SHARERS = "8ea5b5b5"
 
 
 def connect(cluster: Cluster, node_id: str) -> redis.Redis:
@@ -97,18 +94,17 @@ def check_writes(client: redis.Redis, key: str, writers: list[Writer]) -> None:
         assert positions == {value: position for position, value in enumerate(stored, 1) if value not in unknown}
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_rolling_upgrade_loses_and_repeats_no_redis_write(tmp_path, release):
-    check_out(release, released_code := tmp_path / "old")
+def test_a_rolling_upgrade_loses_and_repeats_no_redis_write(tmp_path):
+    check_out(NEWEST, released_code := tmp_path / "old")
     old_command = (*command_of(released_code), "serve")
     writers, is_over = [Writer(node_id, key) for node_id in NODES for key in WRITES], Event()
     with running_cluster(tmp_path / "home", serve_command=old_command) as old, ThreadPoolExecutor(9) as pool:
         cluster = replace(old, surroundings=replace(old.surroundings, serve_command=(*COMMAND, "serve")))
-        wait_for_load(cluster, [], RELEASES[release])
+        wait_for_load(cluster, [], FLOOR)
         runs = [pool.submit(each.run, cluster, is_over) for each in writers]
         try:
             for node_id in NODES:
-                wait_for_load(cluster, writers, RELEASES[release])
+                wait_for_load(cluster, writers, FLOOR)
                 for each in writers:
                     each.errors.clear()
                 stop_nodes(cluster.surroundings, [node_id])
@@ -166,8 +162,8 @@ class Counters:
         wait_until(lambda: all(self.replies[each] >= goals[each] for each in goals), timeout_seconds=60)
 
 
-def test_a_rolling_upgrade_gives_no_stale_read_and_enables_sharers(tmp_path):
-    check_out(WITHOUT_SHARERS, released_code := tmp_path / "old")
+def test_a_rolling_upgrade_gives_no_stale_read_while_nodes_share(tmp_path):
+    check_out(NEWEST, released_code := tmp_path / "old")
     old_command, counters, is_over = (*command_of(released_code), "serve"), Counters(), Event()
     with running_cluster(tmp_path / "home", serve_command=old_command) as old, ThreadPoolExecutor(6) as pool:
         cluster = replace(old, surroundings=replace(old.surroundings, serve_command=(*COMMAND, "serve")))
@@ -179,8 +175,8 @@ def test_a_rolling_upgrade_gives_no_stale_read_and_enables_sharers(tmp_path):
         try:
             for node_id in NODES:
                 counters.wait_for_load()
-                wait_for_load(cluster, [], RELEASES[WITHOUT_SHARERS])
-                assert not sharers()
+                wait_for_load(cluster, [], FLOOR)
+                wait_until(sharers, timeout_seconds=60)
                 stop_nodes(cluster.surroundings, [node_id])
                 cluster.start(node_id)
             wait_for_load(cluster, [], KNOWN)

@@ -22,6 +22,8 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.raft.storage.disk_limits import DiskUsage
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.floor import FLOOR
+from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.protocols.http.routes import FAST_PATH
 from mufakat_server.services.server.web_app import application
@@ -155,9 +157,6 @@ class LocalPeers(ServicePeers):
 
     def is_connected(self, peer):
         return True
-
-    def is_old(self, peer):
-        return False
 
     async def ask_leader(self, question):
         return self._log.nodes[0].service.answer(question)
@@ -438,9 +437,9 @@ class Replica(FullReplica):
 
 
 class Cluster:
-    """The nodes of one group, each with its own HTTP server."""
+    """The nodes of one group, each with its own HTTP server. Their log starts with `version`."""
 
-    def __init__(self, service: str, nodes: tuple[str, ...], over: Over = over_http) -> None:
+    def __init__(self, service: str, nodes: tuple[str, ...], over: Over = over_http, version: int = FLOOR) -> None:
         self.log = SharedLog(service)
         self.clients: dict[str, Any] = {}
         self.hosts: dict[str, NodeContext] = {}
@@ -451,6 +450,7 @@ class Cluster:
         }
         for node in nodes:
             replica = Replica(node, self.log)
+            replica.machine.apply(ApplyContext(0, self.log.time_ms), encode_command(RaiseVersion(version)))
             context = NodeContext(
                 load_settings({"MUFAKAT_NODE_ID": node, **settings}), Metrics(), "boot", {service: replica}
             )
@@ -484,8 +484,10 @@ class Cluster:
 
 
 @asynccontextmanager
-async def serving_cluster(service: str, nodes: tuple[str, ...], over: Over = over_http) -> AsyncIterator[Cluster]:
-    cluster = Cluster(service, nodes, over)
+async def serving_cluster(
+    service: str, nodes: tuple[str, ...], over: Over = over_http, version: int = FLOOR
+) -> AsyncIterator[Cluster]:
+    cluster = Cluster(service, nodes, over, version)
     for client in cluster.clients.values():
         await client.start_server()
     try:

@@ -105,12 +105,10 @@ class Outages:
         if now_ms < self._report_due_ms:
             return
         self._report_due_ms = now_ms + round(REFRESH_SECONDS * 1000)
-        if not node.leads:
-            node.peers.send_beacon(node.leader, _PROBE, self._answer_probe())
-        elif any(map(node.peers.is_old, node.configuration.members)):
-            self._is_due.set()
-        else:
+        if node.leads:
             self._on_report(node.id, self._answer_probe())
+        else:
+            node.peers.send_beacon(node.leader, _PROBE, self._answer_probe())
 
     def _on_report(self, member: str, body: bytes) -> None:
         """A report may have been delayed, so it can only start a refresh."""
@@ -165,7 +163,7 @@ class Outages:
 
     async def _refresh(self, period: _Period) -> None:
         node = self._node
-        if node.machine.version < SetClocks.SINCE:
+        if not node.has_applied_term():
             return
         readings = await self._read_members()
         if not node.machine.has_state:

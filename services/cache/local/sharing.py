@@ -59,8 +59,7 @@ class Sharing:
         if node.unpaused_ms() >= self._window_ends_ms:
             self._start_window()
         self._remote_reads += count
-        is_supported = node.machine.has_state and node.machine.version >= SetSharing.SINCE
-        if is_supported and self._is_worthwhile(self._remote_reads) and node.may_serve_locally():
+        if node.machine.has_state and self._is_worthwhile(self._remote_reads) and node.may_serve_locally():
             self._start_window()
             self._start(SetSharing(node.id, is_sharing=True))
 

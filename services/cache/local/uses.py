@@ -122,10 +122,9 @@ class UseReporter:
             self._background.start("report the used keys", self._report())
 
     def _is_report_due(self) -> bool:
-        machine = self._node.machine
-        if not self._uses.unreported or not self._credit or machine.version < MarkUsed.SINCE:
+        if not self._uses.unreported or not self._credit:
             return False
-        store = machine.inner.store
+        store = self._node.machine.inner.store
         # Very large values cause evictions although the cache never gets nearly full.
         largest_share = self._largest_value_bytes / max(1, eviction_bytes(store))
         return is_fuller_than(store, min(REPORTING_SHARE, 1 - 2 * largest_share))

@@ -131,14 +131,9 @@ class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
 
     changes: one per key. A pinned line is unpinned if a change removes its expiry, or if a command other than
         `ConditionalWrite` writes it. A collection is always pinned.
-    sender, number: identify the write, so that it is applied only once if it is retried.
     scripts: Lua scripts to load, even if a version check fails. None removes all loaded scripts.
-    absent_since: a log index. A key with version 0 must have been missing ever since that index.
     edits: collections to write. The key of each edit must also be in `changes`, with the value `KEEP_VALUE`.
     messages: Pub/Sub messages, published if the write succeeds.
-    subscriptions: if set, the write fails unless the table of Pub/Sub subscriptions has this version.
-    uses_reserve: the same as the purpose `DRAINING`, for log version 8.
-    claims: has no effect. Nodes that support only log version 8 send it.
     missing: `(key, log index)`. The write fails if the key may have existed after that index.
     wall_ms: the Unix time from which each `ttl_ms` was counted, or 0. The line stores the sum as its expiry date.
         Exactly the writes of Redis clients have this time.
@@ -147,6 +142,14 @@ class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
     purpose: the lowest purpose of the write's Redis commands.
     claimed: the keys that are written because they were missing. They may be locks.
     copies: the positions of the changes whose values the default policy may evict.
+
+    Only stored entries of log version 8 have these fields:
+
+    sender, number: identify the write, so that it is applied only once if it is retried.
+    absent_since: a log index. A key with version 0 must have been missing ever since that index.
+    subscriptions: if set, the write fails unless the table of Pub/Sub subscriptions has this version.
+    uses_reserve: the same as the purpose `DRAINING`.
+    claims: has no effect.
     """
 
     OP = "commit"

@@ -11,9 +11,8 @@ from sys import getsizeof
 
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.wire import pack
-from mufakat_server.raft.errors import NotKnownToAll, RaftError
+from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
-from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import from_raft
 from mufakat_server.services.base.api.operation import Event
@@ -90,9 +89,6 @@ class LockWatches:
         machine = await call.linearizable()
         if self._node.closed is not None:
             raise self._node.closed
-        if self._node.machine.version == VERSION_0:
-            # The upgrade from this version replaces the state machine without an event.
-            raise NotKnownToAll()
         watch = LockWatch(self.all, key, since, machine.holding(key))
         watch.offer(self._unread(watch.current))
         machine.observe(self._by_key, self._on_changed)

@@ -54,7 +54,7 @@ from .commands import (
 from .graph_view import GraphResult
 from .limits import PERIODS_QUOTA
 from .multi_lock import acquire_many
-from .outcomes import OUTCOME_TOPIC, WaitOutcome, done, full, granted, renewed_many
+from .outcomes import OUTCOME_TOPIC, WaitOutcome, done, full, granted
 from .queries import Holding, StatusResult, SummaryRow, ValidateResult
 from .records import Hold, Lock, Waiter
 from .results import (
@@ -290,7 +290,9 @@ class LockMachine:
                 refresh(tables, context, hold, command.ttl_ms)
                 renewed.append(True)
         context.spend(len(renewed))
-        return renewed_many(renewed)
+        if all(renewed):
+            return {"ok": True, "renewed": renewed}
+        return {"ok": False, "reason": "not_held", "renewed": renewed}
 
     def _force_release(self, context: ApplyContext, command: ForceRelease) -> ForceReleaseResult:
         lock = lock_of(self.state, context, command.key)

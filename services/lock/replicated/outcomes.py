@@ -6,7 +6,7 @@ from mufakat_server.raft.events import Topic
 from mufakat_server.services.base.replicated.idempotency import CANCELLED
 
 from .records import MODES, Hold
-from .results import AcquireResult, RenewManyResult
+from .results import AcquireResult
 
 #: Topic of the `WaitOutcome` events. Each reports that a request that was allowed to wait got a lock or failed.
 OUTCOME_TOPIC = Topic["WaitOutcome"]("lock.told")
@@ -56,9 +56,3 @@ def granted_all(holds: list[Hold]) -> AcquireResult:
 
 def granted(hold: Hold) -> AcquireResult:
     return {"ok": True, "token": hold.token, "mode": MODES[hold.exclusive], "expires_ms": hold.expires_ms}
-
-
-def renewed_many(renewed: list[bool]) -> RenewManyResult:
-    if all(renewed):
-        return {"ok": True, "renewed": renewed}
-    return {"ok": False, "reason": "not_held", "renewed": renewed}

@@ -25,8 +25,8 @@ def records_of(head: list[Any], holds: Iterable[Hold], waiters: list[Waiter]) ->
 
 
 def _without_defaults(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Drops trailing fields that have their default value, so that older releases can read the record. `later` has
-    the defaults of the fields that were added later."""
+    """Drops trailing fields that have their default value, so that replicas of all releases write equal records.
+    `later` has the defaults of the fields that were added later."""
     if record[-len(later) :] == later:
         return record[: -len(later)]
     while record[-1] == later[-1]:

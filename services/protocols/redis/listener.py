@@ -143,7 +143,7 @@ class RedisListener:
                 await asyncio.wait([each.finish(may_continue=may_continue) for each in accepted], timeout=seconds_max)
         if had_clients:
             await asyncio.sleep(READ_SECONDS)
-            await self.sentinel.availability.leave()
+            self.sentinel.availability.leave()
             # The ioredis library may reconnect whenever a Sentinel announces the new master, even in mid-command.
             # So let its commands finish first: the Raft leadership transfer that follows delays writes for a second.
             await asyncio.sleep(READ_SECONDS)

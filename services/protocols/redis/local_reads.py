@@ -7,7 +7,6 @@ from typing import Any
 
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.versions import ORDERED_SINCE
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.reading import Row, read_rows, wait_released
@@ -32,12 +31,6 @@ class LocalReads:
         self._call = RedisCall(context, "")
         #: Lets only one long run proceed at a time.
         self._long_run = asyncio.Lock()
-
-    @property
-    def is_atomic(self) -> bool:
-        """False if the leader may run an older release. Only a `ConditionalWrite` then proves that values existed
-        together."""
-        return bool(self._node.machine.version >= ORDERED_SINCE)
 
     async def read(self, names: Sequence[str], run: Callable[[StagedChanges], Any]) -> tuple[Any, Mapping[str, int]]:
         """Reads the keys, which this node then caches, and runs a command that reads only these keys. Returns its
@@ -64,8 +57,6 @@ class LocalReads:
         """Runs a request on the whole replica and returns its outcomes. Returns None if the leader must run it.
         That applies to a request that writes, takes long, or reads a dead or unsettled line."""
         await self._context.wait_started(GROUP, ENDLESS)
-        if not self.is_atomic:
-            return None
         store = (await self._call.linearizable()).store
 
         def find(name: str) -> Row | None:

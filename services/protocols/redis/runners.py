@@ -18,5 +18,5 @@ class CommandRunners:
         self.receiver = Receiver(context, self.views, StallRecords(context))
         self.reads = LocalReads(context, self.views)
         self.misses = Misses(context)
-        self.forwarder = Forwarder(context, self.views, self.receiver)
+        self.forwarder = Forwarder(context, self.receiver)
         self.field_sweeper = FieldSweeper(context, self.forwarder)

@@ -206,8 +206,8 @@ class Session:
 
     async def run_data_command(self, command: Command, arguments: Arguments) -> Any:
         """Runs a command that works on keys, and returns its reply or raises its error."""
-        keys, reads = command.keys_of(arguments) if command.is_read else None, self.runners.reads
-        if keys is not None and len(keys) <= (READ_KEYS_MAX if command.name == "mget" or reads.is_atomic else 1):
+        keys = command.keys_of(arguments) if command.is_read else None
+        if keys is not None and len(keys) <= READ_KEYS_MAX:
             try:
                 return await self._read(command, arguments, keys)
             except RowNotRead:

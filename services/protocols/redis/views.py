@@ -6,8 +6,6 @@ from functools import cache, partial
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache.reading import Row
 from mufakat_server.services.cache.replica import replica_of
-from mufakat_server.services.cache.replicated.commands import SetSubscriptions
-from mufakat_server.services.cache.replicated.tables.scripts import Scripts
 
 from .notifications.key_events import announce_expired_fields
 from .scripts.lua import Interpreter
@@ -21,8 +19,6 @@ class Views:
         self._context = context
         self._node = replica_of(context)
         self._interpreter = self.new_interpreter()
-        #: Local script cache, used while a group member runs a release that does not replicate scripts.
-        self.scripts = Scripts()
         #: Returns the subscribers of all nodes. The first call builds the index of their patterns.
         self.subscribers = cache(partial(Subscribers, self._node))
         self.cached_key = CachedKey(
@@ -31,7 +27,7 @@ class Views:
             now_ms=0,
             interpreter=self._interpreter,
             subscribers=self.subscribers,
-            find_script=self.scripts.get,
+            find_script=lambda _: None,
             is_partial=True,
         )
 
@@ -40,16 +36,11 @@ class Views:
         environment = self._context.environment
         return Interpreter(environment.random.getrandbits(31), environment.stopwatch_s)
 
-    @property
-    def is_upgraded(self) -> bool:
-        """True if all group members support numbered writes, replicated scripts, collections and messages."""
-        return bool(self._node.machine.version >= SetSubscriptions.SINCE)
-
     def open(
         self, find: Callable[[str], Row | None] | None = None, now_ms: int | None = None, *, is_partial: bool = False
     ) -> StagedChanges:
         """Returns a new view, by default of this node's replica at the current time."""
-        store, is_upgraded = self._node.machine.inner.store, self.is_upgraded
+        store = self._node.machine.inner.store
         if now_ms is None:
             now_ms = max(self._node.cluster_time_ms(), self._node.applied_time_ms())
         find = find or partial(store.line_at, time_ms=now_ms)
@@ -59,8 +50,7 @@ class Views:
             now_ms=now_ms,
             interpreter=self._interpreter,
             subscribers=self.subscribers,
-            find_script=(store.scripts if is_upgraded else self.scripts).get,
-            is_upgraded=is_upgraded,
+            find_script=store.scripts.get,
             is_partial=is_partial,
         )
         if store.key_events:

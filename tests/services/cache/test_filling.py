@@ -10,7 +10,6 @@ from mufakat_server.common.settings.tokens import Tokens
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache.local import filling, renewals
 from mufakat_server.services.cache.replicated.commands import Fill
 from tests.helpers import eventually
@@ -34,9 +33,9 @@ async def test_one_caller_gets_the_lease_until_the_key_is_written(cluster):
     second = await cluster.post("/cache/get", {"key": "k", "wait": 0}, "node2")
     third = await cluster.get("/cache/read?key=k&wait=0", "node3")
 
-    assert first == {**MISS, "lease": 1, "lease_expires_in_s": 10.0}
-    assert second == {**MISS, "filling": True, "retry_in_s": 1.0}
-    assert third == {"ok": False, "reason": "not_found", "filling": True, "retry_in_s": 1.0}
+    assert first == {**MISS, "lease": 1, "fill": 1, "lease_expires_in_s": 10.0}
+    assert second == {**MISS, "filling": True, "fill": 1, "retry_in_s": 1.0}
+    assert third == {"ok": False, "reason": "not_found", "filling": True, "fill": 1, "retry_in_s": 1.0}
     assert cluster.metric("cache_fill_leases") == 1
     assert [cluster.metric("cache_leases_granted_total", node) for node in ("node1", "node2")] == [1, 0]
 
@@ -128,8 +127,8 @@ async def test_retry_with_the_same_key_gets_the_same_lease_on_any_node(cluster):
     same = await cluster.post("/cache/get", {"key": "k", "lease_ttl": 60}, **key)
     other = await cluster.post("/cache/get", {"key": "k", "wait": 0}, "node2")
 
-    assert first == {**MISS, "lease": 1, "lease_expires_in_s": 60.0}
-    assert again == same == {**MISS, "lease": 1, "lease_expires_in_s": 40.0, "replayed": True}
+    assert first == {**MISS, "lease": 1, "fill": 1, "lease_expires_in_s": 60.0}
+    assert again == same == {**MISS, "lease": 1, "fill": 1, "lease_expires_in_s": 40.0, "replayed": True}
     assert "filling" in other
     assert (await cluster.post("/cache/put", {"key": "k", "val": 1, "lease": 1}, "node3"))["ok"]
     assert (await cluster.post("/cache/get", {"key": "k", "wait": 0}, **key))["val"] == 1
@@ -191,7 +190,6 @@ async def test_waiting_callers_and_leases_are_limited(cluster, monkeypatch):
 
 async def test_a_node_with_too_many_open_renewals_names_its_limit(cluster, monkeypatch):
     monkeypatch.setattr(renewals, "OPEN_MAX", 0)
-    cluster.log.apply(RaiseVersion(KNOWN))
     lease = (await cluster.post("/cache/get", {"key": "k", "wait": 0}))["lease"]
 
     refused = await cluster.post("/cache/renew", {"key": "k", "lease": lease, "lease_ttl": 5, "wait": 1}, status=429)

@@ -9,17 +9,14 @@ from collections import Counter
 from random import Random
 from typing import Any
 
-import pytest
-
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.wire import unpack
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
-from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.base.replicated import cancellations
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache.local import filling
 from mufakat_server.services.cache.local.filling import FillCoordinator
-from mufakat_server.services.cache.replicated.commands import Delete, Fill, Invalidate, Put, ReturnLeases
+from mufakat_server.services.cache.replicated.commands import Delete, Invalidate, Put, ReturnLeases
 from tests.helpers import eventually
 from tests.services.cache.tools import NODES
 from tests.services.cluster import Replica, SharedLog
@@ -79,13 +76,13 @@ class WatchedLog(SharedLog):
 class Crowd:
     """The nodes, callers and results of one seed."""
 
-    def __init__(self, seed: int, version: int) -> None:
+    def __init__(self, seed: int) -> None:
         self.chance = Random(seed)
-        self.log = WatchedLog() if version >= Fill.FIELDS_SINCE["beside"] else SharedLog("cache")
+        self.log = WatchedLog()
         self.background = Background()
         self.nodes = {id: SlowReplica(id, self.log, self.chance) for id in NODES}
         self.lines = {id: FillCoordinator(node, f"{id}:boot", self.background) for id, node in self.nodes.items()}
-        self.log.apply(RaiseVersion(version))
+        self.log.apply(RaiseVersion(KNOWN))
         #: The token and claim of each lease that a caller received, in order.
         self.tokens: list[tuple[int, str]] = []
         self.outcomes: set[str] = set()
@@ -143,12 +140,11 @@ class Crowd:
             self.log.advance(self.chance.randrange(20))
 
 
-@pytest.mark.parametrize("version", [FIRST_VERSION, KNOWN])
 @seeds(2, nightly=18)
-async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed, version, monkeypatch):
+async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed, monkeypatch):
     monkeypatch.setattr(filling, "RETRY_S", 0)
     monkeypatch.setattr(cancellations, "RETRY_S", 0)
-    crowd = Crowd(seed, version)
+    crowd = Crowd(seed)
     time = asyncio.create_task(crowd.time())
 
     await asyncio.wait_for(asyncio.gather(*(crowd.caller() for _ in range(CALLERS))), 20)

@@ -11,7 +11,6 @@ from aiohttp import WSCloseCode, WSMsgType
 
 from mufakat_server.common.json import LEVELS_MAX, NestingCheck
 from mufakat_server.raft.errors import OutcomeUnknown, Reserved
-from mufakat_server.services.base.replicated.versions import LARGE_REQUESTS_SINCE, RaiseVersion
 from mufakat_server.services.cache import writing
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.protocols.http.stream import intake
@@ -25,15 +24,8 @@ JSON = {"Content-Type": "application/json"}
 
 
 @pytest.fixture
-def large(cluster):
-    cluster.log.apply(RaiseVersion(LARGE_REQUESTS_SINCE))
-    return cluster
-
-
-@pytest.fixture
 async def single():
     async with serving_cluster("cache", ("node1",)) as cluster:
-        cluster.log.apply(RaiseVersion(LARGE_REQUESTS_SINCE))
         yield cluster
 
 
@@ -50,25 +42,17 @@ async def stream_of(cluster, **options):
 
 
 @pytest.mark.long
-async def test_every_read_returns_a_large_value(large):
-    await large.post("/cache/put", {"key": KEY, "val": VALUE})
-    await large.post("/cache/mput", {"items": [{"key": "a", "val": [VALUE]}, {"key": "b", "val": 1}]})
+async def test_every_read_returns_a_large_value(cluster):
+    await cluster.post("/cache/put", {"key": KEY, "val": VALUE})
+    await cluster.post("/cache/mput", {"items": [{"key": "a", "val": [VALUE]}, {"key": "b", "val": 1}]})
 
     for node in ("node1", "node2"):
-        assert (await large.post("/cache/get", {"key": KEY}, node))["val"] == VALUE
-        assert (await large.get("/cache/read?key=a", node))["value"]["value"] == [VALUE]
-    read = await large.post("/cache/mget", {"keys": ["b", KEY, "none", "a"]}, "node3")
+        assert (await cluster.post("/cache/get", {"key": KEY}, node))["val"] == VALUE
+        assert (await cluster.get("/cache/read?key=a", node))["value"]["value"] == [VALUE]
+    read = await cluster.post("/cache/mget", {"keys": ["b", KEY, "none", "a"]}, "node3")
     assert [1, VALUE, None, [VALUE]] == [item["val"] for item in read["items"]]
-    contexts = large.hosts.values()
+    contexts = cluster.hosts.values()
     await eventually(lambda: not any(each.large_requests.used or each.large_responses.used for each in contexts))
-
-
-async def test_an_older_log_version_keeps_its_limits(cluster):
-    key = await cluster.post("/cache/put", {"key": KEY, "val": 1}, status=400)
-    value = await cluster.post("/cache/put", {"key": "k", "val": VALUE}, status=413)
-
-    assert "256 (finish the upgrade" in key["detail"]
-    assert "1048576 (finish the upgrade" in value["detail"]
 
 
 @pytest.mark.parametrize("make", [lambda size: "x" * size, lambda size: {"$bytes": b64encode(bytes(size)).decode()}])
@@ -222,7 +206,7 @@ async def test_many_long_keys_are_listed_and_watched(single):
         await socket.send_json([[1, "cache.lines", {"limit": 1000, "after": after}]])
         ((_, _, page),) = await socket.receive_json()
         listed, after = listed + [line["key"] for line in page["lines"]], page["next"]
-    await socket.send_json([[2, "cache.watch", {"prefix": "", "since": "1"}, {"credit": 1000}]])
+    await socket.send_json([[2, "cache.watch", {"prefix": "", "since": "0"}, {"credit": 1000}]])
     while len(seen) < len(keys):
         seen += [event["data"]["key"] for _, _, event in await socket.receive_json() if event["event"] == "write"]
 

@@ -40,8 +40,8 @@ def test_a_timed_hash_gives_its_deadlines_and_is_shown_as_a_hash():
     assert json.loads(layouts.json_of(value)) == {"$type": "hash", "length": 3, "items": dict.fromkeys("abc", "v")}
 
 
-def test_a_consumer_has_its_second_time_only_from_log_version_9():
-    old, new = (layouts.pack_consumer(7, layouts.NEVER_ACTIVE, version) for version in (8, 9))
+def test_a_stored_consumer_has_one_time_or_two():
+    old, new = b"\x91\x07", layouts.pack_consumer(7, layouts.NEVER_ACTIVE)
 
-    assert (old, new) == (b"\x91\x07", b"\x92\x07\xff")
+    assert new == b"\x92\x07\xff"
     assert [*map(layouts.unpack_consumer, (old, new))] == [(7, 7), (7, -1)]

@@ -1,20 +1,15 @@
 """Tests the cache routes on three nodes that share an in-memory log."""
 
 import pytest
+from msgspec.structs import replace
 
 from mufakat_server.services.base.api import search
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache import reading
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, ConditionalWrite
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.cache.replicated.tables.tags import TAGS_PER_LINE_MAX
+from mufakat_server.services.cache.request_limits import limits_of
 from tests.services.cache.tools import MISS, NODES
-
-
-@pytest.fixture
-def upgraded(cluster):
-    """A cluster that is upgraded to support `ConditionalWrite`."""
-    cluster.log.apply(RaiseVersion(ConditionalWrite.SINCE))
-    return cluster
 
 
 def items(*keys: str, **more: int) -> list[dict[str, object]]:
@@ -149,7 +144,7 @@ async def test_a_read_ignores_the_idempotency_key(cluster):
 
 #: Invalid fields, each of which is added to an otherwise valid put.
 WRONG = (
-    ("value", 1), ("tll", 5), ("ttl", 0), ("ttl", 4e7), ("if_version", -1), ("key", 7), ("key", "x" * 10_000),
+    ("value", 1), ("tll", 5), ("ttl", 0), ("ttl", 4e7), ("if_version", -1), ("key", 7), ("key", "x" * 20_000),
     ("lease", 0), ("tags", ["t"] * (TAGS_PER_LINE_MAX + 1)), ("tags", [""]), ("tags", ["\0k"]), ("tags", "t"),
 )  # fmt: skip
 KEYS = [f"k{number}" for number in range(KEYS_MAX + 1)]
@@ -190,16 +185,18 @@ BAD_REQUESTS = [
 ]
 
 
-async def test_bad_request_is_rejected_and_names_the_field(upgraded):
+async def test_bad_request_is_rejected_and_names_the_field(cluster):
     for path, body, named in BAD_REQUESTS:
-        refused = await upgraded.post(f"/cache/{path}", body, status=400)
+        refused = await cluster.post(f"/cache/{path}", body, status=400)
 
         assert refused["reason"] == "bad_request" and named in refused["detail"], (body, refused)
-    assert upgraded.log.index == 1
+    assert cluster.log.index == 0
 
 
 async def test_values_and_mget_responses_are_limited_in_size(cluster, monkeypatch):
     monkeypatch.setattr(reading, "MGET_BYTES_MIN", (1 << 20) - 1)
+    context = cluster.hosts["node1"]
+    context.services.cache_limits = replace(limits_of(context), value_bytes=1 << 20, command_bytes=3 << 19)
 
     refused = await cluster.post("/cache/put", {"key": "k", "val": "x" * (1 << 20)}, status=413)
 
@@ -278,52 +275,46 @@ async def test_metrics_count_reads_and_writes(cluster):
 # Commits
 
 
-async def test_many_changes_are_one_entry_and_every_node_shows_them(upgraded):
+async def test_many_changes_are_one_entry_and_every_node_shows_them(cluster):
     """The writer's node may then serve the written keys from memory, but not the keys that it only compared."""
-    await upgraded.post("/cache/mput", {"items": items("a", "b", "c")})
+    await cluster.post("/cache/mput", {"items": items("a", "b", "c")})
     for node in NODES:
-        await upgraded.post("/cache/mget", {"keys": ["b", "c"]}, node)
-    index = upgraded.log.index
+        await cluster.post("/cache/mget", {"keys": ["b", "c"]}, node)
+    index = cluster.log.index
     changes = {"items": [{"key": "d", "val": [1], "ttl": 5}], "delete": ["b", "gone"]}
 
-    answer = await upgraded.post("/cache/commit", changes | {"if_versions": {"a": 2, "gone": 0}}, "node2")
+    answer = await cluster.post("/cache/commit", changes | {"if_versions": {"a": 1, "gone": 0}}, "node2")
 
-    assert answer == {"ok": True, "version": upgraded.log.index, "state": "M", "deleted": 1}
-    assert upgraded.log.index == index + 1
-    read = (await upgraded.post("/cache/mget", {"keys": ["a", "d"]}, "node2"))["items"]
+    assert answer == {"ok": True, "version": cluster.log.index, "state": "M", "deleted": 1}
+    assert cluster.log.index == index + 1
+    read = (await cluster.post("/cache/mget", {"keys": ["a", "d"]}, "node2"))["items"]
     assert [(item["source"], item["state"]) for item in read] == [("fill", "S"), ("local", "M")]
     for node in NODES:
-        read = (await upgraded.post("/cache/mget", {"keys": ["a", "b", "c", "d"]}, node))["items"]
+        read = (await cluster.post("/cache/mget", {"keys": ["a", "b", "c", "d"]}, node))["items"]
         assert [item["val"] for item in read] == ["a", None, "c", [1]]
 
 
 @pytest.mark.parametrize("versions", [{"if_versions": {"a": 9}}, {"items": items("a", if_version=9)}])
-async def test_version_mismatch_changes_nothing(upgraded, versions):
-    await upgraded.post("/cache/put", {"key": "a", "val": 1})
+async def test_version_mismatch_changes_nothing(cluster, versions):
+    await cluster.post("/cache/put", {"key": "a", "val": 1})
 
-    refused = await upgraded.post("/cache/commit", {"delete": ["b"], "items": items("c")} | versions, status=409)
+    refused = await cluster.post("/cache/commit", {"delete": ["b"], "items": items("c")} | versions, status=409)
 
-    assert (refused["reason"], refused["key"], refused["version"]) == ("version_mismatch", "a", 2)
-    assert [line["version"] for line in (await upgraded.get("/cache/lines"))["lines"]] == [2]
-
-
-async def test_commit_is_rejected_until_all_nodes_are_upgraded(cluster):
-    refused = await cluster.post("/cache/commit", {"items": items("a")}, status=503)
-
-    assert refused["reason"] == "not_ready"
+    assert (refused["reason"], refused["key"], refused["version"]) == ("version_mismatch", "a", 1)
+    assert [line["version"] for line in (await cluster.get("/cache/lines"))["lines"]] == [1]
 
 
-async def test_compare_only_commit_succeeds_and_is_replayed(upgraded):
+async def test_compare_only_commit_succeeds_and_is_replayed(cluster):
     headers = {"Idempotency-Key": "k"}
 
-    answer = await upgraded.post("/cache/commit", {"if_versions": {"a": 0}}, headers=headers)
-    again = await upgraded.post("/cache/commit", {"if_versions": {"a": 0}}, "node2", headers=headers)
+    answer = await cluster.post("/cache/commit", {"if_versions": {"a": 0}}, headers=headers)
+    again = await cluster.post("/cache/commit", {"if_versions": {"a": 0}}, "node2", headers=headers)
 
-    assert answer == {"ok": True, "version": 2, "state": "I", "deleted": 0}
+    assert answer == {"ok": True, "version": 1, "state": "I", "deleted": 0}
     assert again == {**answer, "replayed": True}
 
 
-async def test_maximum_number_of_keys_can_all_be_compared(upgraded):
+async def test_maximum_number_of_keys_can_all_be_compared(cluster):
     body = {"items": [{"key": key, "val": 1, "if_version": 0} for key in KEYS[1:]]}
 
-    assert (await upgraded.post("/cache/commit", body))["ok"]
+    assert (await cluster.post("/cache/commit", body))["ok"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import Delete, Invalidate, Put
 from mufakat_server.services.cache.replicated.expiry_and_invalidation import INVALIDATED_TOPIC
@@ -34,18 +34,17 @@ async def test_invalidation_removes_the_lines_on_every_node(cluster):
 
 
 async def test_a_value_that_another_tag_removed_does_not_count_again(cluster, monkeypatch):
-    """This holds even if the line is not swept yet. A request from before an upgrade still matches its key."""
+    """This holds even if the line is not swept yet. A stored request without `exact` still matches its key."""
     monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 0)
     key = {"headers": {"Idempotency-Key": "k"}}
     await cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["s", "t"]})
-    before = await cluster.post("/cache/invalidate", {"tag": "s"}, **key)
-    cluster.log.apply(RaiseVersion(Invalidate.FIELDS_SINCE["exact"]))
+    stored = Invalidate("s")
+    cluster.log.commit(encode_command(stored, idempotency_key="k", fingerprint=fingerprint(stored)))
 
     again = await cluster.post("/cache/invalidate", {"tag": "s"}, **key)
     other = await cluster.post("/cache/invalidate", {"tag": "t"})
 
-    assert before["invalidated"] == 1
-    assert again == {**before, "replayed": True}
+    assert (again["invalidated"], again["replayed"]) == (1, True)
     assert other["invalidated"] == 0
 
 

@@ -6,7 +6,6 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache import operations, writing
 from tests.simulation.harness.forked import forked
 from tests.simulation.harness.run import run_seed
@@ -23,7 +22,6 @@ async def test_a_key_passes_through_all_four_states(cluster, value):
         answer = await cluster.post("/cache/get", {"key": "k"}, node)
         return answer["val"] == value, answer["state"], answer["source"]
 
-    cluster.log.apply(RaiseVersion(13))
     assert (await cluster.post("/cache/put", {"key": "k", "val": "old"}))["state"] == "M"
 
     written = await cluster.post("/cache/put", {"key": "k", "val": value, "keep_copy": False})
@@ -35,8 +33,8 @@ async def test_a_key_passes_through_all_four_states(cluster, value):
 
 
 @VALUES
-async def test_the_field_is_rejected_until_all_nodes_are_upgraded(cluster, value):
-    cluster.log.apply(RaiseVersion(12))
+async def test_a_field_of_a_later_log_version_is_rejected_before_the_first_entry(cluster, value, monkeypatch):
+    monkeypatch.setitem(operations.Put.FIELDS_SINCE, "keep_copy", cluster.replica().machine.version + 1)
     index = cluster.log.index
 
     refused = await cluster.post("/cache/put", {"key": "k", "val": value, "keep_copy": False}, status=503)

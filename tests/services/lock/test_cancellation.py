@@ -11,13 +11,13 @@ import pytest
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.events import UNAVAILABLE_TOPIC
-from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.replicated import cancellations
 from mufakat_server.services.base.replicated.cancellations import Cancellations
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.lock.local import absent_nodes
-from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
-from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.lock.local.waiting import KEEP_PLACE_MS
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWaits, Release
 from tests.helpers import eventually
 from tests.services.cluster import Replica, SharedLog
 from tests.services.lock.driver import in_line
@@ -32,12 +32,13 @@ def quick_retries(monkeypatch):
 
 
 def cancellations_of(node: Any) -> Cancellations:
-    return Cancellations(node, CancelWaits, lambda wait: CancelWait(*wait), Background())
+    return Cancellations(node, CancelWaits, lambda wait: CancelWaits((wait,)), Background())
 
 
 def leader_with_waiters_of(*nodes: str) -> Any:
     leader: Any = Replica("node1", SharedLog("lock"))
     leader.leads = True
+    leader.log.apply(RaiseVersion(FLOOR))
     leader.log.apply(Acquire("k", "a"))
     for node in nodes:
         leader.log.apply(Acquire("k", f"client of {node}", True, None, 60_000, node, node, "boot"))
@@ -62,9 +63,7 @@ class TestDisconnectedClients:
         assert cluster.log.index - before <= 3
 
     async def test_all_keys_of_a_request_are_cancelled_in_one_entry(self, cluster, monkeypatch):
-        """Version 7 ends only the named holds, so a retry between two entries would find only some locks."""
         monkeypatch.setattr(cancellations, "CANCELLED_PER_ENTRY_MAX", 3)
-        cluster.log.apply(RaiseVersion(7))
         host, replica, holds_seen = cluster.hosts["node1"], cluster.replica(), []
 
         def count_holds() -> None:
@@ -158,8 +157,9 @@ class TestNodesAndQuorums:
         await replica.leave()
 
         assert [answer["reason"] for answer in await asyncio.gather(*waiting)] == ["stopping", "stopping"]
-        assert cluster.machine.status("k")["queue_length"] == 0
         assert cluster.log.index == before + 1
+        cluster.log.advance(KEEP_PLACE_MS)
+        assert cluster.machine.status("k")["queue_length"] == 0
 
     def test_leader_finds_absent_nodes(self):
         """A node with waiters is absent if its silence has reached the limit, or if it is no longer a member."""
@@ -185,6 +185,7 @@ class TestNodesAndQuorums:
         await asyncio.sleep(5 * absent_nodes.RETRY_S)
         clearing.cancel()
 
+        leader.log.advance(KEEP_PLACE_MS)
         assert leader.machine.inner.status("k")["queue_length"] == 1
 
 
@@ -252,21 +253,6 @@ class TestRetriedProposals:
 
         assert granted["ok"]
         assert [held["owner"] for held in cluster.machine.status("k")["holders"]] == ["b"]
-
-
-class TestLogsOfVersion0:
-    async def test_retry_does_not_get_a_grant_that_was_cancelled(self, cluster):
-        """Log version 0 keeps the stored result, so the node checks that the hold still exists."""
-        for replica in cluster.log.nodes:
-            replica.machine = SERVICES["lock"].replicated(VERSION_0)
-        once = {"Idempotency-Key": "once"}
-        first = await cluster.post("/lock/acquire", BODY, headers=once)
-        cluster.log.apply(CancelWait("k", "b", cluster.machine._tables.holds[first["token"]].waiter))
-
-        again = await cluster.post("/lock/acquire", BODY, node="node2", headers=once)
-
-        assert again["ok"]
-        assert cluster.machine.validate("k", again["token"])["owner"] == "b"
 
 
 class TestPendingCancellations:

@@ -1,22 +1,16 @@
-"""Tests that `lock.renew_many` has the effect of one renewal for each hold, in every log version."""
+"""Tests that `lock.renew_many` has the effect of one renewal for each hold."""
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, RenewMany
 from tests.services.lock.driver import Driver
 
 KEY = {"Idempotency-Key": "k"}
 
 
-@pytest.fixture(params=["version 0", RenewMany.SINCE - 1, KNOWN])
-async def held(request, cluster):
+@pytest.fixture
+async def held(cluster):
     """Returns the fields that identify three holds, which expire in 10 s."""
-    if request.param == "version 0":
-        for node in cluster.log.nodes:
-            node.machine.begin_version0()
-    else:
-        cluster.log.apply(RaiseVersion(request.param))
     holds = [{"key": key, "client_id": f"owner of {key}"} for key in "abc"]
     return [each | {"token": (await cluster.post("/lock/acquire", each | {"ttl": 10}))["token"]} for each in holds]
 

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from mufakat_server.services.protocols.redis.resp.replies import Encoded
-from mufakat_server.services.protocols.redis.writes import lock_grants
 from mufakat_server.services.protocols.redis.writes.late_replies import correct
 from mufakat_server.services.protocols.redis.writes.lock_grants import EXAMINED_MAX
 from mufakat_server.services.protocols.redis.writes.messages import Expiring
@@ -102,14 +101,6 @@ def test_a_late_script_does_not_return_the_fencing_token_of_a_lock_in_a_hash(wor
 @pytest.mark.long
 def test_plain_writes_do_not_hide_the_lock_of_a_transaction(world):
     assert late_replies(world, transaction(*[("SET", "x", 1)] * EXAMINED_MAX, TAKE))[-1][-2:] == ["OK", None]
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("commands", "reply"), [(transaction(TAKE, POP), ["OK", b"job"]), ([TAKE], None)])
-def test_a_leader_of_log_version_9_gets_the_replies_of_its_release(world, monkeypatch, commands, reply):
-    monkeypatch.setattr(lock_grants, "Expiring", lambda *fields: Expiring(*fields[:4]))
-
-    assert late_replies(world, commands, is_replaced=False)[-1] == reply
 
 
 def test_a_late_pipeline_has_no_error_that_would_hide_its_data(world):

@@ -5,9 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from mufakat_server.common.wire import unpacker
 from mufakat_server.raft.core.timeouts import WINDOW_MS
-from mufakat_server.raft.messaging.queries import BEACONS_SINCE
 from mufakat_server.services.protocols.redis.failover.sentinel import AGREED_NAME, NO_REPLICAS_NAME
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import Refused, said
@@ -273,44 +271,6 @@ def test_a_node_without_a_redis_port_is_never_named(world):
     recover(world)
 
     assert masters(world, "n2", ["n1", "n3"]) == ["n3", "n3"]
-
-
-def disable_beacons(world):
-    """Makes each node see its peers as an older release."""
-    for node in world.nodes.values():
-        transport = node.context.nodes["cache"]._transport
-        transport.known_by = lambda peer, reported=transport.known_by: reported(peer) and BEACONS_SINCE - 1
-
-
-@pytest.mark.parametrize(("fault", "seconds"), [("kill", 0.1), ("stop", 0.5), ("freeze", 1.3)])
-def test_probes_replace_the_beacons_of_an_older_release(world, fault, seconds):
-    disable_beacons(world)
-    world.sleep(2)
-    first = masters(world, AGREED_NAME).index("declined")
-    master, heard = world.nodes[NODES[first]], listen(world, NODES[first - 1], AGREED_NAME)
-    reply = master.context.nodes["cache"].peers.answer_here(b"")
-
-    world.sleep(3)
-    assert (heard, unpacker(tuple[int, tuple[str, int]])(reply)[1]) == ([], (master.name, REDIS_PORT))
-    getattr(master, fault)()
-    world.sleep(seconds)
-    assert len(switches(heard)) == 1
-    master.thaw()
-    world.sleep(2)
-    assert len(switches(heard)) == 1
-
-
-def test_a_peer_of_an_older_release_is_named_only_if_no_other_node_is_left(world):
-    disable_beacons(world)
-    for node in ("n1", "n2"):
-        world.nodes[node].context.nodes["cache"].peers.answer_probes(b"", lambda: b"")
-    world.sleep(1)
-
-    assert masters(world, "mufakat", ["n3"]) == masters(world, AGREED_NAME, ["n3"]) == ["n3"]
-    heard = listen(world, "n3", "mufakat")
-    world.nodes["n3"].stop()
-    world.sleep(1)
-    assert heard[0] == "+switch-master mufakat n3 n1"
 
 
 @pytest.mark.parametrize("sentinel", ["n1", "n3"])

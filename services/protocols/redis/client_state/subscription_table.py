@@ -109,7 +109,7 @@ class SubscriptionTable:
 
     def send(self) -> None:
         """Starts to replicate the dirty rows. Call this periodically, because a failed attempt is not repeated."""
-        if self._dirty and not self._is_sending and self._node.machine.version >= SetSubscriptions.SINCE:
+        if self._dirty and not self._is_sending:
             self._is_sending = True
             self._context.background.start("replicate subscriptions", self._send())
 

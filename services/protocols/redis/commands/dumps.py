@@ -14,7 +14,7 @@ from ..rdb.errors import MissingLzf, RdbError, WrongFooter
 from ..rdb.meter import Item, Meter
 from ..rdb.payloads import decode, encode
 from ..rdb.stored import elements_of, largest_element, stored_bytes, value_of
-from ..rdb.values import Hash, Value, without_due_fields
+from ..rdb.values import Value, without_due_fields
 from ..resp.errors import syntax_error
 from ..resp.expiry_options import LONGEST_MS
 from ..resp.numbers import check_option_count, integer
@@ -87,7 +87,7 @@ def restore(staged: StagedChanges, arguments: Arguments) -> Any:
         staged.set(key, value, ttl_ms)
     else:
         _check_collection(staged, value, pacer)
-        kind, elements = elements_of(value, staged.log_version, pacer)
+        kind, elements = elements_of(value, pacer)
         replace(staged, key, kind, *elements)
         # In a full cache, a copy tool must not use up the room that is reserved for workers.
         staged.intent.enqueues = True
@@ -129,5 +129,3 @@ def _check_collection(staged: StagedChanges, value: Value, pacer: _Pacer) -> Non
         raise RedisError(f"ERR {limits.exceeded('command_bytes', f'the value needs {size} bytes')}")
     if size > limits.element_bytes and (longest := largest_element(value, pacer)) > limits.element_bytes:
         raise RedisError(f"ERR {limits.exceeded('value_bytes', f'an element has {longest} bytes')}")
-    if isinstance(value, Hash) and value.deadlines_ms:
-        staged.check_field_expiry()

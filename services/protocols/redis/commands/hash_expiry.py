@@ -60,7 +60,6 @@ def hexpire(staged: StagedChanges, arguments: Arguments) -> Any:
     deadline_ms = _new_deadline_ms(arguments[0].upper(), arguments[2], staged.wall_ms)
     condition = arguments[3].upper() if arguments[3].upper() in (b"NX", b"XX", b"GT", b"LT") else b""
     fields = _fields(staged, arguments[4 if condition else 3 :], "Parameter `numFields` should be greater than 0")
-    staged.check_field_expiry()
     deadlines, is_past = _deadlines(found, fields), deadline_ms <= staged.wall_ms
     replies, changed = [], []
     for field in paced_strings(staged, fields):

@@ -39,8 +39,7 @@ SCANNED_MAX = 10_000
 #: If at most this many keys start with the fixed part of its pattern (`a:` in `a:*`), `SCAN` examines only them.
 ORDERED_MAX = 1_000
 #: A `SCAN` cursor is this number plus the checksum at which the scan continues. The sum fits a JavaScript number.
-#: Nodes of older releases issue random cursors up to 2**47. Such a cursor, like any unknown cursor, restarts the
-#: scan. A restart may repeat keys but omits none.
+#: An unknown cursor restarts the scan. A restart may repeat keys but omits none.
 CURSOR_BASE = 1 << 48
 
 #: All escaped names sort before this string, and all other names after it.

@@ -9,7 +9,6 @@ from typing import Any
 
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
-from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.request_limits import limits_of
 
 from ..client_state.memory_budget import FREE_BYTES
@@ -182,11 +181,8 @@ def command_limits(session: Session) -> tuple[int, int]:
     """Returns the limits of the client's next command, in the form that `CommandParser` needs."""
     if _must_authenticate(session):
         return UNAUTHENTICATED_BYTES_MAX, 0
-    context = session.call.context
-    limits = limits_of(context)
-    # A node that is replaying its log does not know the log version yet.
-    bytes_max = context.settings.cache_command_bytes_max if GROUP in context.starting else limits.command_bytes
-    return bytes_max, ARGUMENTS_PER_ITEM * limits.items
+    limits = limits_of(session.call.context)
+    return limits.command_bytes, ARGUMENTS_PER_ITEM * limits.items
 
 
 def _too_large(session: Session) -> RedisError:

@@ -307,7 +307,7 @@ class Group:
             seen_ms, active_ms = unpack_consumer(packed)
             if not delivers and 0 <= staged.wall_ms - seen_ms < SEEN_INTERVAL_MS:
                 return
-        self.stream.put_named(prefix, consumer, pack_consumer(staged.wall_ms, active_ms, staged.log_version))
+        self.stream.put_named(prefix, consumer, pack_consumer(staged.wall_ms, active_ms))
 
     def forget(self, consumer: bytes) -> int:
         """Removes a consumer and its pending entries. Returns the number of these entries."""

@@ -10,7 +10,7 @@ is cluster time, so all nodes find the same order. A node that returns after a f
     node1 restarts, and is available since 9000            ->   node2, node3, node1
 
 A peer has failed if it refuses connections or is silent, and a majority agrees. Probes by HTTP check a suspicion,
-because a stream can break or be backed up while its node is healthy. They also replace the beacons of older releases.
+because a stream can break or be backed up while its node is healthy.
 
 The order only directs clients. Every node serves every command correctly, so a wrong order cannot corrupt data.
 """
@@ -18,7 +18,6 @@ The order only directs clients. Every node serves every command correctly, so a 
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from math import inf
 
 from msgspec import Struct
 
@@ -34,16 +33,12 @@ from mufakat_server.services.cache.replica import replica_of
 OVERDUE_MS = 500
 #: A peer may be silent for this long, or for an election timeout and a pulse if that is longer.
 SILENCE_MS_MIN = 1_150
-#: An older release probes its peers well within the first time, and drops a peer that is silent for the second.
-OLD_PROBE_SECONDS, OLD_SILENCE_MS = 0.3, 1_000
-#: The "available since" time of a peer whose release does not report one. Such a peer comes last.
-UNKNOWN = inf
 #: The text of the probes and beacons, and the reply of a node that has no Redis port.
 QUESTION, NO_PORT = b"", pack((None, None))
 
 
 class _Report(Struct, frozen=True, array_like=True):
-    """The body of a beacon. The reply to a probe has only the first two fields, as older releases require."""
+    """The body of a beacon. The reply to a probe has only the first two fields."""
 
     #: The cluster time since which the sender is available, or None.
     since_ms: float | None = None
@@ -61,7 +56,7 @@ _unpack_report = unpacker(_Report)
 
 @dataclass(slots=True)
 class _Peer:
-    #: The cluster time since which the peer is available, `UNKNOWN`, or None if it is unavailable.
+    #: The cluster time since which the peer is available, or None if it is unavailable.
     since_ms: float | None = None
     #: Its `since_ms` when it last failed. It must report another time, or clients would return to it.
     dropped_ms: float | None = None
@@ -88,8 +83,8 @@ class Availability:
         self._peers: dict[str, _Peer] = {}
         #: The cluster time since which this node is available, or None.
         self._since_ms: int | None = None
-        #: Local times at which this node was last ready, and at which it was last probed.
-        self._ready_ms = self._probed_ms = 0
+        #: Local time at which this node was last ready.
+        self._ready_ms = 0
         self._is_leaving = False
         #: Unset until each peer has been probed once. Before that, the order may lack its first node.
         self.is_complete = asyncio.Event()
@@ -107,12 +102,10 @@ class Availability:
             await asyncio.gather(*(self._probe(*each) for each in self._peers.items()))
             self.is_complete.set()
 
-    async def leave(self) -> None:
+    def leave(self) -> None:
         """Makes this node unavailable, and tells its peers."""
         self._is_leaving = True
         self._on_change()
-        if self._has_old_peers():
-            await asyncio.sleep(OLD_PROBE_SECONDS)
 
     def current(self) -> dict[str, float]:
         """Returns the available nodes in their order, each with the cluster time since which it is available."""
@@ -133,7 +126,7 @@ class Availability:
         return is_quorum(self._healthy_peers(), self._node.configuration.voters)
 
     def _healthy_peers(self) -> list[str]:
-        return [name for name, peer in self._peers.items() if peer.since_ms not in (None, UNKNOWN)]
+        return [name for name, peer in self._peers.items() if peer.since_ms is not None]
 
     def _has_failed(self, lost: str, lost_ms: int) -> bool:
         """Returns True if a majority was heard since `lost_ms` and does not reach `lost` either."""
@@ -144,9 +137,6 @@ class Availability:
         """Returns the peers that were heard since `since_ms`, each with the nodes that it reaches."""
         heard = ((name, peer) for name, peer in self._peers.items() if peer.heard_ms >= since_ms)
         return {name: peer.beacon.reached for name, peer in heard if peer.lost_ms is None}
-
-    def _has_old_peers(self) -> bool:
-        return any(self._node.peers.is_old(name) for name in self._healthy_peers())
 
     def _check_self(self) -> None:
         node, status, before = self._node, self._node.status(), self._since_ms
@@ -171,7 +161,7 @@ class Availability:
     def _go_last(self) -> None:
         # After a pause, this node's estimate of the cluster time may be behind.
         times = [self._since_ms, *(peer.since_ms for peer in self._peers.values()), self._node.cluster_time_ms()]
-        self._since_ms = 1 + max(int(each) for each in times if each is not None and each != UNKNOWN)
+        self._since_ms = 1 + max(int(each) for each in times if each is not None)
 
     def _pulse_now(self) -> None:
         self._node.hurry_pulse(0)
@@ -200,10 +190,8 @@ class Availability:
         self._on_change()
         own = self._since_ms, self._site.get(node.id), timeout_ms, reached
         for name, peer in self._peers.items():
-            is_sent = node.peers.send_beacon(name, QUESTION, pack_known((*own, peer.dropped_ms)))
-            if is_old := not is_sent and node.peers.is_old(name):
-                peer.beacon, peer.dropped_ms = _Report(), None
-            if is_in_doubt or is_old:
+            node.peers.send_beacon(name, QUESTION, pack_known((*own, peer.dropped_ms)))
+            if is_in_doubt:
                 self._start_probe(name, peer)
 
     def _on_beacon(self, name: str, body: bytes) -> None:
@@ -224,9 +212,6 @@ class Availability:
 
     def _answer_probe(self) -> bytes:
         self._check_self()
-        before_ms, self._probed_ms = self._probed_ms, self._node.now_ms()
-        if self._since_ms is not None and self._probed_ms - before_ms >= OLD_SILENCE_MS and self._has_old_peers():
-            self._go_last()
         return pack((self._since_ms, self._site.get(self._node.id)))
 
     def _on_lost(self, name: str) -> None:
@@ -254,5 +239,6 @@ def _read(body: bytes) -> _Report:
     try:
         report: _Report = _unpack_report(body)
     except WireError:
-        return _Report(UNKNOWN)
+        # A starting node sends an empty reply.
+        return _Report()
     return report

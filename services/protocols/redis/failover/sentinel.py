@@ -31,7 +31,7 @@ from mufakat_server.services.cache import GROUP
 
 from ..pubsub.channels import DOWN, SWITCHED, UP, Channels
 from ..session import Session
-from .availability import UNKNOWN, Availability
+from .availability import Availability
 
 AGREED_NAME, NO_REPLICAS_NAME = "mufakat-agreed", "mufakat-no-replicas"
 #: Master names in addition to the node ids. Some tools assume `mymaster`.
@@ -107,7 +107,7 @@ class Sentinel:
         # Prefer another node as the master. For `AGREED_NAME`, all Sentinels must choose the same node, so this node
         # is a normal candidate, unless it is missing from `redis_site` and the others therefore cannot choose it.
         avoided = self.node_id if name != AGREED_NAME or self.node_id not in self._site else None
-        return min(serving, key=lambda node: (serving[node] == UNKNOWN, node == avoided), default=None)
+        return min(serving, key=lambda node: node == avoided, default=None)
 
     def master_row(self, name: str, client: Session) -> Row:
         master = self.master(name, client)

@@ -86,7 +86,7 @@ def _stream_of(stored: Collection, meter: Meter) -> Stream:
 
 
 def elements_of(
-    value: list[bytes] | set[bytes] | SortedSet | Hash | Stream, log_version: int, meter: Meter = UNMETERED
+    value: list[bytes] | set[bytes] | SortedSet | Hash | Stream, meter: Meter = UNMETERED
 ) -> tuple[str, Page]:
     """Returns the kind and the elements of the collection that stores a value."""
     if isinstance(value, list):
@@ -100,7 +100,7 @@ def elements_of(
             encoded = elements[layouts.BY_MEMBER + hashed(member)] = layouts.score_bytes(score)
             elements[layouts.BY_SCORE + encoded + member] = b""
     elif isinstance(value, Stream):
-        kind, elements = layouts.STREAM, dict(_stream_elements(value, log_version, meter))
+        kind, elements = layouts.STREAM, dict(_stream_elements(value, meter))
     elif _is_small(value):
         return layouts.SMALL_HASH, ([*value.fields], [*value.fields.values()])
     else:
@@ -123,14 +123,13 @@ def _named(name: bytes) -> bytes:
     return len(name).to_bytes(_NAME_LENGTH_BYTES) + name
 
 
-def _stream_elements(stream: Stream, log_version: int, meter: Meter) -> Iterator[tuple[bytes, bytes]]:
+def _stream_elements(stream: Stream, meter: Meter) -> Iterator[tuple[bytes, bytes]]:
     for name, group in meter.paced(stream.groups.items()):
         named = _named(name)
         yield layouts.GROUP + name, pack_known((group.last_id, group.read))
         for consumer, times in meter.paced(group.consumers.items()):
             meter.copy(len(named) + len(consumer))
-            packed = layouts.pack_consumer(times.seen_ms, times.active_ms, log_version)
-            yield layouts.CONSUMER + named + consumer, packed
+            yield layouts.CONSUMER + named + consumer, layouts.pack_consumer(times.seen_ms, times.active_ms)
         for entry_id, each in meter.paced(group.pending.items()):
             meter.copy(2 * (len(named) + len(each.consumer)))
             yield layouts.OWNED + named + _named(each.consumer) + entry_id, b""

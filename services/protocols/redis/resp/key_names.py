@@ -17,7 +17,6 @@ def name_of(key: bytes, bytes_max: int, database: int) -> str:
     size = len(key)
     if size > bytes_max:
         raise RedisError(
-            f"ERR the key has {size} bytes; the limit is {bytes_max} (raise MUFAKAT_CACHE_KEY_BYTES_MAX, or "
-            "MUFAKAT_NAME_BYTES_MAX until all cache nodes are upgraded)"
+            f"ERR the key has {size} bytes; the limit is {bytes_max} (raise MUFAKAT_CACHE_KEY_BYTES_MAX)"
         )
     return memoized_name(database, key) if size <= MEMOIZED_BYTES_MAX else name_in(database, key)

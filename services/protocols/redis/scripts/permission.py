@@ -1,7 +1,7 @@
 """Decides who may run or load scripts (`MUFAKAT_CACHE_SCRIPT_ROLES`).
 
 Two nodes check this. The client's node does, so that its setting holds under every leader. The node that runs the
-script does too, because the client's node may have another setting or an older release.
+script does too, because the client's node may have another setting.
 """
 
 from ..resp.replies import RedisError

@@ -1,9 +1,8 @@
 """Emulates the Lua scripts of the read-write lock in Symfony, a PHP framework.
 
 Each script is recognized by its digest, and a function of this module runs instead. The original scripts store the
-holders' expiry times in a sorted set, so a node would compare its clock with times from another node's clock. Also,
-locks from Mufakat releases without sorted sets must stay valid during an upgrade. Here, a lock is one JSON value:
-`{"is_exclusive": false, "holders": {"A": 0, "B": 2000}}`.
+holders' expiry times in a sorted set, so a node would compare its clock with times from another node's clock. Here, a
+lock is one JSON value: `{"is_exclusive": false, "holders": {"A": 0, "B": 2000}}`.
 
 Each holder is identified by a token. The key expires with its last holder, here A. The numbers are relative to that
 time: B expires 2000 ms earlier. Absolute times would depend on a node's estimate of the current time, and a wrong

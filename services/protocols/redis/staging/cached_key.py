@@ -7,7 +7,6 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.layouts import TIMED_HASH
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.request_limits import limits_of
 
 from .changes import StagedChanges
 from .types import RowNotRead
@@ -30,10 +29,9 @@ class CachedKey(StagedChanges):
             RowNotRead: the command needs another key, or a field of the hash is due.
             NeedsLongRun: the command needs more than `HIT_STEPS_MAX`.
         """
-        context = self.context
         self._key, self._line, self._pause_steps = words[1], line, HIT_STEPS_MAX
         self.work_steps = self._bytes = 0
-        self.limits, self.wall_ms = limits_of(context), context.host_state.wall_clock.now_ms()
+        self.wall_ms = self.context.host_state.wall_clock.now_ms()
         try:
             return read(self, words)
         finally:

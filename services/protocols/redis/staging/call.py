@@ -16,8 +16,6 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Right
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.command import Command, ResultT
-from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
-from mufakat_server.services.base.replicated.versions import newest, since
 from mufakat_server.services.cache import GROUP
 
 from ..resp.errors import from_api, text_of
@@ -91,11 +89,8 @@ class RedisCall(Call["CacheMachine"]):
     def is_disconnected(self) -> bool:
         return self.is_gone
 
-    async def replicate(self, command: Command[ResultT], *, step: int = 0) -> ResultT:
-        version = self.node().machine.version
-        if newest(type(command)) > version and since(command) > version:
-            await self.wait_for_version(since(command))
-        return await self._once_admitted(partial(super().replicate, command, step=step))
+    def replicate(self, command: Command[ResultT], *, step: int = 0) -> Coroutine[Any, Any, ResultT]:
+        return self._once_admitted(partial(super().replicate, command, step=step))
 
     def replicate_without_key(self, command: Command[ResultT]) -> Coroutine[Any, Any, ResultT]:
         return self._once_admitted(partial(super().replicate_without_key, command))
@@ -104,8 +99,10 @@ class RedisCall(Call["CacheMachine"]):
         return await self._once_admitted(super().linearizable)
 
     async def _once_admitted(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
-        """Waits while other clients overload the node and the log advances. Redis clients do not retry by
-        themselves. The limit of connections also limits the number of waiting commands."""
+        """Waits while the node starts, or while other clients overload it and the log advances. Redis clients do not
+        retry by themselves. The limit of connections also limits the number of waiting commands."""
+        if self.context.starting:
+            await self.context.wait_started(GROUP, ENDLESS)
         node = self.node()
         since_ms = node.now_ms()
         while True:
@@ -114,21 +111,3 @@ class RedisCall(Call["CacheMachine"]):
             if node.deadlines.is_stuck(since_ms, node.config.leader_wait_ms, node.now_ms()):
                 raise node.why_no_leader()
             await asyncio.sleep(OVERLOADED_POLL_S)
-
-    async def wait_for_version(self, version: int) -> None:
-        """Waits, for a limited time, until the log version reaches `version`. Each version enables more commands.
-
-        A new cluster raises its log version shortly after it starts. Without waiting, a command could fail in that
-        moment, with an error that Redis clients do not retry.
-        """
-        node = self.node()
-        is_raised = asyncio.Event()
-        unsubscribe = node.subscribe(RAISED_TOPIC, lambda _: is_raised.set())
-        try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(node.deadlines.stretched_ms(self.context.settings.leader_wait_ms) / 1000):
-                    while version > node.machine.version:
-                        is_raised.clear()
-                        await is_raised.wait()
-        finally:
-            unsubscribe()

@@ -16,8 +16,6 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.versions import KEY_TAGS_SINCE, TIMES_SINCE
-from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH, TIMED_HASH
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.reading import Row, SupersededLine
@@ -47,7 +45,7 @@ from .invalidations import Invalidations
 from .long_runs import LongRun, NeedsLongRun
 from .savepoints import Savepoints
 from .subscribers import Subscribers
-from .types import Listing, NotUpgraded, RowNotRead, StagedChange, TooMuchWork
+from .types import Listing, RowNotRead, StagedChange, TooMuchWork
 
 #: Work is counted in steps of about 0.1 us. These are the costs of an element, a splice, a key and a message.
 ELEMENT_STEPS, SPLICE_STEPS, KEY_STEPS, MESSAGE_STEPS = 5, 30, 60, 200
@@ -86,18 +84,16 @@ class StagedChanges(Savepoints):
         find: returns the row of a key, or None if the key does not exist.
         now_ms: the time that the commands see on the Raft group's clock, on which keys expire.
         find_script: returns the text of a loaded script by its digest.
-        is_upgraded: all members of the group support collections and messages.
         is_partial: commands that need this node's whole copy of the cache, such as `KEYS`, raise `RowNotRead`. Set
             it if that copy may be outdated and the caller will not rerun the commands once it has caught up.
     """
 
     # Without slots, CPython accesses the attributes of an object more slowly if there are more than 30.
     __slots__ = (
-        "_bytes", "_bytes_max", "_find", "_find_script", "_is_partial", "_is_upgraded", "_loaded_before",
-        "_pause_steps", "blocked_s", "call", "commands", "context", "database", "intent", "interpreter", "limits",
-        "loaded", "long_run", "misses_script", "names", "now_ms", "on_listing", "on_use", "purpose", "reads_replica",
-        "script_steps", "skipped", "steps", "subscribers", "versions", "wall_ms", "will_be_pinned",
-        "work_steps",
+        "_bytes", "_bytes_max", "_find", "_find_script", "_is_partial", "_loaded_before", "_pause_steps", "blocked_s",
+        "call", "commands", "context", "database", "intent", "interpreter", "limits", "loaded", "long_run", "names",
+        "now_ms", "on_listing", "on_use", "purpose", "script_steps", "skipped", "steps", "subscribers", "versions",
+        "wall_ms", "will_be_pinned", "work_steps",
     )  # fmt: skip
 
     def __init__(
@@ -109,7 +105,6 @@ class StagedChanges(Savepoints):
         interpreter: ScriptRunner,
         find_script: Callable[[str], bytes | None],
         subscribers: Callable[[], Subscribers],
-        is_upgraded: bool = True,
         is_partial: bool = False,
     ) -> None:
         super().__init__()
@@ -124,7 +119,7 @@ class StagedChanges(Savepoints):
         self._bytes_max = 3 * self.limits.data_bytes
         self.interpreter = interpreter
         self._find_script = find_script
-        self._is_upgraded, self._is_partial = is_upgraded, is_partial
+        self._is_partial = is_partial
         #: Set during a long run.
         self.long_run: LongRun | None = None
         #: Called before the first use of a key, and before a listing. Both may pause or raise.
@@ -153,8 +148,6 @@ class StagedChanges(Savepoints):
         #: The real time that the command's scripts have taken, unless this is a long run.
         self.blocked_s = 0.0
         self._bytes, self._pause_steps = 0, SLICE_STEPS
-        #: Whether the command needed a script that this node does not know, and whether it called `replica()`.
-        self.misses_script = self.reads_replica = False
         self.intent = Intent()
         self._loaded_before = self.loaded
 
@@ -171,15 +164,6 @@ class StagedChanges(Savepoints):
     def key_prefixes(self) -> tuple[bytes, ...]:
         return (b"",) if self.call is None else self.call.key_prefixes
 
-    @property
-    def log_version(self) -> int:
-        return self.context.nodes[GROUP].machine.version
-
-    def check_field_expiry(self) -> None:
-        """Raises `RedisError` if some node may be unable to read a timed hash."""
-        if self.log_version < TIMES_SINCE:
-            raise RedisError("ERR some cache nodes do not support this command yet; upgrade all of them first")
-
     @contextmanager
     def selecting(self, database: int) -> Iterator[None]:
         before, self.database = self.database, database
@@ -195,7 +179,6 @@ class StagedChanges(Savepoints):
         self.versions, self.names, self.call = {}, {}, None
         self.script_steps = self.work_steps = self._bytes = 0
         self._pause_steps, self.blocked_s = SLICE_STEPS, 0.0
-        self.misses_script = self.reads_replica = False
         self.intent = Intent()
         self._undo_log, self._loaded_before, self._messages_before = [{}], self.loaded, len(self.messages)
 
@@ -249,7 +232,6 @@ class StagedChanges(Savepoints):
         """Returns this node's copy of the cache. Raises `RowNotRead` if it may be outdated."""
         if self._is_partial:
             raise RowNotRead
-        self.reads_replica = True
         return local_cache(self.context).coherence.store
 
     def list_keys(self, database: int, pattern: bytes = b"*") -> LineStore:
@@ -354,7 +336,7 @@ class StagedChanges(Savepoints):
 
     def maybe_drop_invalidated(self, name: str) -> bool:
         """Removes a key if a staged change of another key has invalidated its value. Returns whether it did."""
-        if not (tags := self.tags(name)) or self.log_version < KEY_TAGS_SINCE:
+        if not (tags := self.tags(name)):
             return False
         self.invalidations = self.invalidations or Invalidations(self.changes, self._find)
         if not self.invalidations.covers(name, tags, self.spend):
@@ -403,7 +385,6 @@ class StagedChanges(Savepoints):
         """Applies splices and returns the new collection. `before` is the key's value, or empty for a missing key.
         The key keeps its expiry and tags, but is removed if no element remains. It counts as written even without
         any splice."""
-        self._check_upgraded()
         self.spend(EDIT_STEPS + SPLICE_STEPS * len(splices))
         after, name = before.splice_all(splices), self.name(key)
         self.intent.has_collections = True
@@ -444,7 +425,6 @@ class StagedChanges(Savepoints):
         self._change(name, StagedChange(None, removal=reason))
 
     def publish(self, message: Message) -> None:
-        self._check_upgraded()
         size = len(message[1]) + len(message[2])
         self.spend(MESSAGE_STEPS)
         self.spend_bytes(size)
@@ -454,28 +434,19 @@ class StagedChanges(Savepoints):
 
     def script(self, digest: str) -> bytes | None:
         """Returns the text of the loaded script with this digest, or None."""
-        text = self._script(digest)
-        self.misses_script |= text is None
-        return text
-
-    def _script(self, digest: str) -> bytes | None:
         text = self.loaded.get(digest)
         return self._find_script(digest) if text is None and "" not in self.loaded else text
 
     def load_script(self, text: bytes) -> str:
         """Stages a script for replication to all nodes. Returns its digest."""
         digest = digest_of(text)
-        if self._script(digest) is None:
+        if self.script(digest) is None:
             self.loaded = {**self.loaded, digest: text}
             self.spend_bytes(len(text))
         return digest
 
     def flush_scripts(self) -> None:
         self.loaded = {"": FLUSH}
-
-    def _check_upgraded(self) -> None:
-        if not self._is_upgraded:
-            raise NotUpgraded
 
     def _json_of(self, value: bytes) -> bytes:
         if len(value) > self.limits.value_bytes:

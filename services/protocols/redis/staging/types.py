@@ -41,7 +41,3 @@ class RowNotRead(Exception):
 
 class TooMuchWork(RedisError):
     """A limit is exceeded. The error ends the whole transaction or script, so that it is never applied in part."""
-
-
-class NotUpgraded(Exception):
-    """A command needs collections or messages, but some node may run an older release without them."""

@@ -18,7 +18,7 @@ from ..staging.call import RedisCall
 from ..staging.changes import BYTES_PER_STEP, CHANGED, SLICE_STEPS, StagedChanges
 from ..staging.long_runs import Abandoned, NeedsLongRun
 from ..staging.recreated_keys import end_dependent_fills
-from ..staging.types import NotUpgraded, RowNotRead, TooMuchWork
+from ..staging.types import RowNotRead, TooMuchWork
 from ..table import COMMANDS, Arguments, Command, find
 from .lock_grants import EXAMINED_MAX, LOCK_COMMANDS, STATUSES, LockCommand, grants_of, is_unconditional
 from .messages import STALLS_MAX, CommandRequest, Reply
@@ -51,8 +51,8 @@ class Verdict(Enum):
     BLOCKED = auto()
     #: The request needs a long run.
     LONG = auto()
-    #: The request needs a newer log version, or another view of the keys.
-    UNSUPPORTED = auto()
+    #: The request needs another view of the keys.
+    NOT_READ = auto()
 
 
 class Job(Struct, eq=False):
@@ -113,8 +113,8 @@ class Batch:
                     obstacle = Verdict.BLOCKED
             except NeedsLongRun:
                 obstacle = Verdict.LONG
-            except (NotUpgraded, RowNotRead):
-                obstacle = Verdict.UNSUPPORTED
+            except RowNotRead:
+                obstacle = Verdict.NOT_READ
             if staged.blocked_s > BLOCKING_S:
                 self.blocking.append((job, position, round(1000 * staged.blocked_s)))
             if obstacle is None:
@@ -172,7 +172,7 @@ class Batch:
                     staged.spend(len(encoded) // BYTES_PER_STEP)
                 return [encoded]
             return [self._outcome(encode_in_pieces(reply, request.protocol))]
-        except (NeedsLongRun, NotUpgraded, RowNotRead, Abandoned):
+        except (NeedsLongRun, RowNotRead, Abandoned):
             raise
         except Exception as error:
             staged.undo()

@@ -24,17 +24,14 @@ from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.events import ENDED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 
 from ..resp.replies import NO_ARRAY
-from ..views import Views
 from .link import FRAME, RECEIPT, Uplink, unpack_receipt
 from .messages import SECTION_BYTES, CommandRequest, ForwardedRequests, Reply, unpack_replies
-from .optimistic import OptimisticWriter
 from .pending import OnDone, Pending
 from .receiver import Receiver
 from .stalls import StallReports
@@ -50,11 +47,10 @@ class _Applied(Struct):
 
 
 class Forwarder:
-    def __init__(self, context: NodeContext, views: Views, receiver: Receiver) -> None:
+    def __init__(self, context: NodeContext, receiver: Receiver) -> None:
         self._context = context
         node = self._node = replica_of(context)
         self._receiver = receiver
-        self._optimistic = OptimisticWriter(context, views, self._queue)
         self._stalls = StallReports(context)
         self._loop = asyncio.get_running_loop()
         self._numbers = count(1)
@@ -111,8 +107,6 @@ class Forwarder:
         node = self._node
         if (error := node.why_no_writes()) is not None:
             pending.fail(error)
-        elif node.machine.version < ONE_WRITER_SINCE:
-            self._optimistic.add(pending)
         else:
             if not self._queued:
                 node.add_turn_hook(self._on_turn)

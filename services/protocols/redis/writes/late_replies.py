@@ -35,17 +35,13 @@ async def catch_up(node: Replica) -> bool:
     return True
 
 
-def is_lost(
-    node: CacheReplica, replied: Replied, each: Expiring, outcome: Any, waited_ms: int, is_current: bool
-) -> bool:
-    """Returns True if `outcome` must not report success. `waited_ms` is the local time since it was sent."""
+def is_lost(node: CacheReplica, replied: Replied, each: Expiring, waited_ms: int, is_current: bool) -> bool:
+    """Returns True if the reply must not report success. `waited_ms` is the local time since its request was sent."""
     if each.ttl_ms > (node.cluster_time_ms() - replied.time_ms if is_current else waited_ms):
         return False
     line = node.machine.inner.store.line(each.name) if is_current else None
     is_replaced = not is_current or (line is not None and line.version > replied.index)
-    # A leader of log version 9 also marks whole transactions and scripts that carry data.
-    is_lock = each.is_lock and (each.is_plain is not None or outcome is OK)
-    return (is_lock or is_replaced) if waited_ms >= LATE_MS else (is_lock and is_replaced)
+    return (each.is_lock or is_replaced) if waited_ms >= LATE_MS else (each.is_lock and is_replaced)
 
 
 def correct(outcomes: list[Any], lost: Iterable[Expiring], protocol: int, *, is_late: bool) -> None:

@@ -5,6 +5,7 @@ from typing import Any
 
 from mufakat_server.common.wire import pack_known
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.admission import Growth
 from mufakat_server.services.cache.replicated.collection import Splice, size_of
 from mufakat_server.services.cache.replicated.commands import (
@@ -34,7 +35,7 @@ GROWTH_STEPS = 40
 
 
 def conditional_write_of(
-    batch: Batch, node: str, boot: str, seen_index: int, unchecked: Iterable[str] = ()
+    batch: Batch, node: str, boot: str, seen_index: int, unchecked: Iterable[str]
 ) -> ConditionalWrite:
     """Returns the write of a batch. It does not check the versions of the keys in `unchecked`."""
     staged, versions = batch.staged, dict(batch.versions())
@@ -87,7 +88,7 @@ def refusal_of(staged: StagedChanges, store: LineStore) -> WriteResult | None:
     Staged parts count against no limit, and a snapshot has a full copy of each collection in them. So the leader
     logs no part of a commit that cannot fit.
     """
-    growth, context = Growth(), ApplyContext(0, staged.now_ms, version=staged.log_version)
+    growth, context = Growth(), ApplyContext(0, staged.now_ms, version=replica_of(staged.context).machine.version)
     for items in chunks(staged, staged.changes.items()):
         staged.spend(GROWTH_STEPS * len(items))
         changes, drafts, copied_expiries, claimed = _fields_of(items)

@@ -12,7 +12,7 @@ from enum import Enum, auto
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
+from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import BeginLarge, DecideLarge, StagePart
 from mufakat_server.services.cache.replicated.large_commits import DISCARDED
@@ -165,7 +165,7 @@ class LongWrite:
         self._wait_applied(self.last_index)
         while self._node.term == self._term:
             try:
-                self.last_index = append_encoded(self._node, data, BeginLarge.SINCE, self.origin.node)
+                self.last_index = self._node.leader_log.append(data, self.origin.node)
             except ProposalRefused:
                 self._wait_turn()
             else:

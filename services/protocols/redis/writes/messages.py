@@ -44,7 +44,6 @@ class CommandRequest(Struct, array_like=True):
     number: int = 0
     following: Following = Following.NOTHING
     #: For each attempt that has stalled a leader: a unique name, and the position of the command (see `stalls`).
-    #: A leader of log version 9 ignores it.
     stalls: dict[str, int] | None = None
 
     def size(self) -> int:
@@ -99,9 +98,9 @@ class Expiring(Struct, array_like=True):
     ttl_ms: int
     #: True if the key is known as a lock, because it was created like one.
     is_lock: bool
-    # A leader of log version 9 does not send these fields, and its followers ignore them.
+    # Replies that were stored in log version 9 lack the remaining fields.
     #: True for a single command. A script has no known reply for a failure.
-    is_plain: bool | None = None
+    is_plain: bool = False
     #: The byte range of the command's reply within the reply of its transaction. Otherwise both are 0.
     start: int = 0
     stop: int = 0

@@ -53,11 +53,7 @@ class Pending(Struct, eq=False):
             node = replica_of(context)
             is_current = is_current and node.machine.has_state
             waited_ms = node.now_ms() - self.since_ms
-            lost = [
-                each
-                for each in reply.expiring
-                if is_lost(node, replied, each, outcomes[each.position], waited_ms, is_current)
-            ]
+            lost = [each for each in reply.expiring if is_lost(node, replied, each, waited_ms, is_current)]
             if lost:
                 correct(outcomes, lost, self.request.protocol, is_late=waited_ms >= LATE_MS)
         if self.on_done is not None and reply.tracked is not None:

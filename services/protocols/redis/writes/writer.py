@@ -22,8 +22,7 @@ from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
-from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
+from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import Edit, SettleLarge
@@ -149,7 +148,7 @@ class Writer:
                 self._log.advance_time()
         elif self._store.large is not None and applied_index >= self._large_index:
             asker = self._store.large.progress.node
-            self._large_index = append_encoded(self._node, encode_command(SettleLarge()), ONE_WRITER_SINCE, asker)
+            self._large_index = self._log.append(encode_command(SettleLarge()), asker)
 
     def _next_in_turn(self) -> list[Origin]:
         """Returns the ready origin that has waited longest, unless a batch is not applied yet."""
@@ -188,7 +187,7 @@ class Writer:
             self._long += [(origin, job) for job in batch.jobs]
         elif batch.jobs:
             try:
-                index = append_encoded(self._node, data, ONE_WRITER_SINCE, origin.node)
+                index = self._log.append(data, origin.node)
             except ProposalRefused:
                 origin.ready.extendleft(reversed(batch.jobs))
                 raise

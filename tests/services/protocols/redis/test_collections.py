@@ -6,12 +6,10 @@ from random import Random
 import pytest
 
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.protocols.redis.staging.call import RedisCall
 from mufakat_server.services.protocols.redis.staging.changes import SLICE_STEPS, StagedChanges
 from mufakat_server.services.protocols.redis.staging.long_runs import NeedsLongRun
 from mufakat_server.services.protocols.redis.table import COMMANDS
-from tests.services.protocols.redis.tools import Refused, redis_cluster
+from tests.services.protocols.redis.tools import Refused
 
 #: For each type: the words that add element number `n` to the key `k`.
 ADD = {
@@ -243,24 +241,3 @@ async def test_a_key_that_looks_like_an_escaped_name_does_not_reach_another_data
 
 
 # Mixed releases
-
-
-async def test_collections_and_messages_wait_for_the_log_version_and_strings_do_not():
-    async with redis_cluster(version=7) as redis:
-        early, other = await redis.connect(), await redis.connect()
-        waiting = asyncio.ensure_future(early.together(("SET", "a", 1), ("HSET", "h", "a", 1), ("PUBLISH", "c", 1)))
-
-        assert await other.together(("INCR", "n"), ("HGET", "h", "a")) == [1, None]
-        assert not waiting.done()
-        redis.cluster.log.apply(RaiseVersion(KNOWN))
-        assert await waiting == ["OK", 1, 0]
-
-
-async def test_a_collection_is_refused_while_a_member_has_an_older_release(monkeypatch):
-    monkeypatch.setattr(RedisCall, "wait_for_version", lambda *_: asyncio.sleep(0))
-    async with redis_cluster(version=7) as redis:
-        client = await redis.connect()
-
-        replies = await client.together(("MULTI",), ("SET", "a", 1), ("LPUSH", "l", 1), ("EXEC",), ("GET", "a"))
-
-        assert "upgrade" in replies[3] and replies[4] is None

@@ -12,7 +12,8 @@ from mufakat_server.services.protocols.redis.connection import flow_control
 from mufakat_server.services.protocols.redis.resp import parser
 from mufakat_server.services.protocols.redis.resp.errors import CODES
 from tests.helpers import eventually
-from tests.services.protocols.redis.tools import block, redis_cluster, said
+from tests.services.protocols.redis.script_tools import set_limits
+from tests.services.protocols.redis.tools import block, said
 
 
 async def test_finished_commands_reply_while_later_commands_wait(redis, client):
@@ -56,14 +57,15 @@ async def test_commands_of_a_disconnected_client_still_run(redis, client, other)
     await eventually(is_done)
 
 
-async def test_an_oversized_command_aborts_its_transaction_and_the_connection_stays_usable():
-    async with redis_cluster(8) as redis:
-        client = await redis.connect()
-        replies = await client.together(("MULTI",), ("SET", "a", 1), ("SET", "a", b"x" * 3_000_000), ("EXEC",))
+async def test_an_oversized_command_aborts_its_transaction_and_the_connection_stays_usable(redis):
+    set_limits(redis, command_bytes=100_000)
+    client = await redis.connect()
 
-        assert replies[2].startswith("ERR the command is too large; the limit is 1310720 (")
-        assert replies[3].startswith("EXECABORT")
-        assert await client("GET", "a") is None
+    replies = await client.together(("MULTI",), ("SET", "a", 1), ("SET", "a", b"x" * 3_000_000), ("EXEC",))
+
+    assert replies[2].startswith("ERR the command is too large; the limit is 100000 (")
+    assert replies[3].startswith("EXECABORT")
+    assert await client("GET", "a") is None
 
 
 async def test_an_oversized_command_after_a_write_gets_its_own_reply(client, monkeypatch):

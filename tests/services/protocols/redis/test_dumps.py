@@ -5,7 +5,6 @@ import sys
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import TIMES_SINCE
 from mufakat_server.services.cache.layouts import CONSUMER, STREAM, unpack_consumer
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.protocols.redis.rdb.payloads import decode, encode
@@ -25,7 +24,7 @@ from tests.services.protocols.redis.rdb.samples import (
     sealed,
 )
 from tests.services.protocols.redis.script_tools import set_limits
-from tests.services.protocols.redis.tools import Refused, block, redis_cluster
+from tests.services.protocols.redis.tools import Refused, block
 from tests.tiers import needs_lzf, needs_redis, seeds
 
 TEXT, LIST = encode(b"text"), encode([b"a", b"b"])
@@ -96,13 +95,6 @@ async def test_a_hyperloglog_is_dumped_as_its_string(client):
     await client("RESTORE", "copy", 0, await client("DUMP", "first"))
     assert decode(await client("DUMP", "copy")) == await client("GET", "first")
     assert await client("PFCOUNT", "copy") == await client("PFCOUNT", "first")
-
-
-async def test_fields_that_expire_need_upgraded_nodes():
-    async with redis_cluster(TIMES_SINCE - 1) as redis:
-        client = await redis.connect()
-        assert "upgrade" in await client("RESTORE", "key", 0, encode(TIMED[b"timed hash"]))
-        assert await client("RESTORE", "key", 0, LIST) == "OK"
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ import pytest
 from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import ConditionalWrite, Fill, Incr, SetClocks
 from tests.services.cache.tools import Log, observable
-from tests.services.protocols.redis.tools import redis_cluster
 from tests.tiers import seeds
 
 DATE_MS = 4_000_000_000_123
@@ -45,14 +44,6 @@ async def test_slow_commit_does_not_extend_a_copied_expiry(redis, client, write,
     await client.together(*commands)
 
     assert [await client(name, key) for name in ("PTTL", "PEXPIRETIME")] == [800, date_ms]
-
-
-async def test_rename_keeps_the_time_to_live_before_the_upgrade():
-    async with redis_cluster(8) as redis:
-        client = await redis.connect()
-        await client("SET", "a", 1, "EX", 50)
-
-        assert (await client("RENAME", "a", "b"), await client("TTL", "b")) == ("OK", 50)
 
 
 async def test_mget_omits_a_cached_key_that_expires_while_it_reads_another_key(redis, client, other):

@@ -7,7 +7,6 @@ import pytest
 
 from mufakat_server.services.cache.replicated.commands import SetClocks
 from mufakat_server.services.protocols.redis.staging import due_fields
-from tests.services.protocols.redis.tools import redis_cluster
 from tests.services.protocols.redis.wall_clock import NOW_MS, Clock, sweep
 from tests.tiers import seeds
 
@@ -78,15 +77,6 @@ async def test_errors(client, text, error):
     await client("SET", "string", 1)
 
     assert error == await client(*text.split())
-
-
-async def test_fields_get_no_expiry_before_the_upgrade():
-    async with redis_cluster(8) as redis:
-        client = await redis.connect()
-        await client("HSET", "h", "a", 1)
-
-        assert "upgrade all of them first" in await client("HEXPIRE", "h", 1, "FIELDS", 1, "a")
-        assert await client("HTTL", "h", "FIELDS", 1, "a") == [-1]
 
 
 @pytest.mark.parametrize(

@@ -1,17 +1,14 @@
 """Tests the keyspace notifications that `notify-keyspace-events` turns on. Expected events are those of Redis 7.4."""
 
-from dataclasses import replace
-
 import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.cache.replicated.commands import KEY_EVENT, Delete, SetKeyEvents, SetSubscriptions
+from mufakat_server.services.cache.replicated.commands import KEY_EVENT, Delete, SetKeyEvents
 from mufakat_server.services.protocols.redis.notifications.command_events import RULES
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from tests.services.log import Log
 from tests.services.protocols.redis.script_tools import set_limits
-from tests.services.protocols.redis.tools import redis_cluster
 from tests.services.protocols.redis.wall_clock import Clock, sweep
 
 SETTING = "notify-keyspace-events"
@@ -186,17 +183,6 @@ async def test_every_node_reports_the_classes_that_are_on(client, other, value, 
 @pytest.mark.parametrize(("value", "error"), [("KEQ", "Invalid event class"), ("KEAm", "'m' (key misses) is not")])
 async def test_unknown_classes_and_key_misses_are_rejected(client, value, error):
     assert error in await client("CONFIG", "SET", SETTING, value)
-
-
-async def test_only_the_events_that_are_always_on_are_accepted_during_an_upgrade():
-    async with redis_cluster(SetSubscriptions.SINCE) as redis:
-        client = await redis.connect()
-        context = redis.cluster.hosts["node1"]
-        context.settings = replace(context.settings, leader_wait_ms=1)
-
-        assert await client("CONFIG", "SET", SETTING, "Ex") == "OK"
-        assert "upgrade" in await client("CONFIG", "SET", SETTING, "Egx")
-        assert await client("CONFIG", "GET", SETTING) == [SETTING.encode(), b"xeKE"]
 
 
 def test_the_setting_keeps_its_stored_form_and_survives_a_snapshot():

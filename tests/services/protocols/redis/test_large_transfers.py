@@ -5,10 +5,9 @@ import socket
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
-from tests.services.protocols.redis.tools import redis_cluster, said
+from tests.services.protocols.redis.tools import said
 
 LARGE = bytes(range(256)) * 16_000
 VALUE = b"x" * 1_000_000
@@ -30,16 +29,6 @@ async def stop_reading(redis, client):
             transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, option, 128 << 10)
     client.writer.transport.pause_reading()
     return connection
-
-
-async def test_the_limit_of_an_open_connection_follows_the_log_version():
-    async with redis_cluster(8) as redis:
-        client = await redis.connect()
-        assert "finish the upgrade" in await client("ECHO", LARGE)
-
-        redis.cluster.log.apply(RaiseVersion(KNOWN))
-
-        assert await client("ECHO", LARGE) == LARGE
 
 
 async def test_an_unauthenticated_client_cannot_make_the_node_hold_a_large_command(redis, client, budget):

@@ -49,7 +49,7 @@ async def test_a_scan_returns_each_key_once_while_the_nodes_alternate(redis, cli
 
 
 @pytest.mark.parametrize("cursor", [1, 2**47, CURSOR_BASE + 2**32, 2**64 - 1])
-async def test_a_cursor_of_an_older_release_restarts_the_scan(client, cursor):
+async def test_an_unknown_cursor_restarts_the_scan(client, cursor):
     await client("MSET", "a", 1, "b", 1, "c", 1)
     assert await client("SCAN", cursor) == [b"0", [b"a", b"b", b"c"]]
 

@@ -1,14 +1,28 @@
-"""Tests that the current code reads the recorded log entries and snapshot
-(`tests.services.protocols.redis.stored_format`)."""
+"""Tests that the current code reads log entries and a snapshot of log version 8 with every kind of Redis value."""
 
 import lzma
+from pathlib import Path
+from typing import Any
 
 import pytest
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
 from mufakat_server.raft.errors import NoQuorum
-from tests.services.protocols.redis.stored_format import PATH, VERSION, WAITING_NODE, Recording, run_all
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from tests.services.protocols.redis.tools import redis_cluster
+
+PATH = Path(__file__).with_name("stored_format.msgpack.xz")
+VERSION = 8
+#: The node whose clients have subscribed and blocked.
+WAITING_NODE = "node3"
+
+
+class Recording(Struct):
+    entries: list[bytes]
+    snapshot: list[bytes]
+    #: Commands that read the values, each with its reply.
+    replies: list[tuple[str, Any]]
+
 
 RECORDED = msgpack.decode(lzma.decompress(PATH.read_bytes()), type=Recording)
 
@@ -33,7 +47,9 @@ def with_active_times(reply):
 async def check_replies(redis):
     # The recorded scan raised its `COUNT` to 128.
     expected = [(text.replace("COUNT 3", "COUNT 128"), with_active_times(reply)) for text, reply in RECORDED.replies]
-    assert await run_all(redis, [command for command, _ in expected]) == expected
+    redis.cluster.log.apply(RaiseVersion(KNOWN))
+    client = await redis.connect("node2")
+    assert [(command, await client(*command.encode("latin-1").split())) for command, _ in expected] == expected
 
 
 async def test_recorded_entries_give_the_recorded_snapshot_and_replies(redis, other):

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.protocols.redis.listener import RedisListener
 from mufakat_server.services.protocols.redis.parts import local_redis
@@ -110,7 +111,7 @@ class RedisCluster:
 
 @asynccontextmanager
 async def redis_cluster(version: int = KNOWN) -> AsyncIterator[RedisCluster]:
-    async with serving_cluster("cache", NODES) as cluster:
+    async with serving_cluster("cache", NODES, version=FIRST_VERSION) as cluster:
         cluster.log.apply(RaiseVersion(version))
         found = RedisCluster(cluster)
         servers = []

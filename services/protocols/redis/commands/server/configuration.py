@@ -75,7 +75,6 @@ async def _set_key_events(session: Session, flags: str, words: Arguments) -> Non
         return
     with session.administering(words, "the keyspace notifications of all keys"):
         if not is_in_force:
-            await call.wait_for_version(SetKeyEvents.SINCE)
             await call.replicate(SetKeyEvents(flags))
 
 

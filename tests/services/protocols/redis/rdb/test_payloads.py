@@ -5,7 +5,6 @@ from random import Random
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.protocols.redis.rdb.dialects import Dialect
 from mufakat_server.services.protocols.redis.rdb.errors import MissingLzf, RdbError, Unsupported, WrongFooter
@@ -31,7 +30,7 @@ ENTRIES = {ONE: (b"a", b"b")}
 
 
 def stored(value):
-    kind, elements = elements_of(value, KNOWN)
+    kind, elements = elements_of(value)
     return Collection(kind).splice(0, 0, *elements)
 
 
