@@ -13,7 +13,6 @@ from typing import Generic, TypeVar
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.state_machine import VERSION_0
 
 from .command import Command
 from .envelope import propose
@@ -36,7 +35,6 @@ class Cancellations(Generic[Item]):
 
     Args:
         command_of: builds the command that cancels several items.
-        version0_of: builds the command for one item, while the log still has version 0.
         background: runs the tasks that outlive a request.
         size_of: how much an item counts against `CANCELLED_PER_ENTRY_MAX`. An item is never split over two entries.
     """
@@ -45,13 +43,11 @@ class Cancellations(Generic[Item]):
         self,
         node: Replica,
         command_of: Callable[[tuple[Item, ...]], Command],
-        version0_of: Callable[[Item], Command],
         background: Background,
         size_of: Callable[[Item], int] = lambda item: 1,
     ) -> None:
         self._node = node
         self._command_of = command_of
-        self._version0_of = version0_of
         self._background = background
         self._size_of = size_of
         #: The pending items by name, in order of arrival.
@@ -90,23 +86,21 @@ class Cancellations(Generic[Item]):
             # Do not use a done callback for this. It would run later, and an `add` in between would start no task.
             self._running = None
 
-    def _oldest(self, size_max: int) -> list[tuple[Hashable, Item]]:
+    def _oldest(self) -> list[tuple[Hashable, Item]]:
         """Returns `(name, item)` for the oldest items that fit into one entry, and at least one item."""
         batch: list[tuple[Hashable, Item]] = []
         size = 0
         for name, item in self._items.items():
             size += self._size_of(item)
-            if batch and size > size_max:
+            if batch and size > CANCELLED_PER_ENTRY_MAX:
                 break
             batch.append((name, item))
         return batch
 
     async def _cancel_all(self) -> None:
         while self._items:
-            is_version0 = self._node.machine.version == VERSION_0
-            batch = self._oldest(1 if is_version0 else CANCELLED_PER_ENTRY_MAX)
-            items = tuple(item for _, item in batch)
-            command = self._version0_of(items[0]) if is_version0 else self._command_of(items)
+            batch = self._oldest()
+            command = self._command_of(tuple(item for _, item in batch))
             try:
                 await propose(self._node, command, is_cleanup=True)
             except RaftError as error:

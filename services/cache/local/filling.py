@@ -42,7 +42,7 @@ from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
 
 from ..replica import CacheReplica
-from ..replicated.commands import Delete, Fill, RenewLeases, ReturnLeases
+from ..replicated.commands import Fill, ReturnLeases
 from ..replicated.results import FillResult
 from ..replicated.room import lease_refusal
 from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_EXPIRED_TOPIC, LEASE_GRANTED_TOPIC
@@ -149,12 +149,10 @@ class FillCoordinator:
         self._wait_lists: dict[str, WaitList] = {}
         #: Leases that callers at this node hold, by key.
         self._held_leases: dict[str, HeldLease] = {}
-        #: Leases of this node that no caller has, queued to be given back. The oldest log format (version 0) has no
-        #: `ReturnLeases` command, so a `Delete` with the lease's token is sent instead.
+        #: Leases of this node that no caller has, queued to be given back.
         self._to_return: Cancellations[Grant] = Cancellations(
             node,
             ReturnLeases,
-            lambda grant: Delete(grant[0], lease=grant[1]),
             background,
             size_of=lambda grant: 1 + len(grant[0]) // KEY_BYTES_PER_WEIGHT,
         )
@@ -208,9 +206,6 @@ class FillCoordinator:
         if self.waiting >= WAITING_MAX:
             detail = f"{WAITING_MAX} reads are waiting at this node; try another node or retry later."
             raise refused("quota", detail, limit="node_waiting_max", limit_value=WAITING_MAX)
-        if self._node.machine.version < Fill.FIELDS_SINCE["claim"]:
-            # Ignore the claim. In older log versions (log formats), a lease belongs to the node, not to a request.
-            claim = ""
         caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s, deadline_ms, fill)
         wait_list = self._wait_lists.setdefault(key, WaitList())
         wait_list.callers[caller] = None
@@ -295,8 +290,8 @@ class FillCoordinator:
                 claimant = self._claimant(key, callers) if self._node.machine.has_state else callers[0]
                 claimant.await_result()
                 deadline_ms = max([caller.deadline_ms for caller in callers])
+                command = self._fill_command(key, claimant)
                 try:
-                    command = await self._fill_command(key, claimant, deadline_ms)
                     if self._lacks_room(command):
                         await self._read_without_lease(command, wait_list, callers, deadline_ms)
                         continue
@@ -325,18 +320,9 @@ class FillCoordinator:
                     return caller
         return callers[0]
 
-    async def _fill_command(self, key: str, caller: Caller, deadline_ms: int) -> Fill:
-        """Builds the `Fill` for `caller`, with only the fields that the log version supports. Raises `RaftError`."""
-        needed = Fill.FIELDS_SINCE["beside" if caller.claim else "claim"]
-        if self._node.machine.version < needed:
-            # The version may be stale: after a restart, this node may not have applied the entry that raised it.
-            await self._node.read_index(deadline_ms)
-        version = self._node.machine.version
-        claim = caller.claim if version >= Fill.FIELDS_SINCE["claim"] else None
-        # An earlier attempt of this request may have got the lease through another node. If the flag `beside` is
-        # set, that node and this node share the lease. Otherwise the lease moves from that node to this node.
-        beside = bool(caller.claim) and version >= Fill.FIELDS_SINCE["beside"]
-        return Fill(key, self._node.id, caller.lease_ms, self._asker, claim, beside)
+    def _fill_command(self, key: str, caller: Caller) -> Fill:
+        # An earlier attempt of this request may have got the lease through another node. Both nodes then share it.
+        return Fill(key, self._node.id, caller.lease_ms, self._asker, caller.claim, beside=bool(caller.claim))
 
     def _lacks_room(self, command: Fill) -> bool:
         machine = self._node.machine
@@ -370,8 +356,7 @@ class FillCoordinator:
             _settle(callers, result)
             return
         lease = self._node.machine.inner.store.fill_lease(key)
-        if lease is not None and self._node.machine.version >= RenewLeases.SINCE:
-            # This field also tells the client that all nodes accept the field `fill` and renew leases.
+        if lease is not None:
             result = {**result, "fill": lease.token}
         filling = result
         if token is not None:

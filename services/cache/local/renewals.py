@@ -11,7 +11,6 @@ import asyncio
 from contextlib import suppress
 
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
@@ -41,7 +40,6 @@ class Renewals:
         self._abandoned: Cancellations[tuple[str, int]] = Cancellations(
             node,
             lambda leases: RenewLeases(leases, GRACE_MS),
-            lambda lease: RenewLeases((lease,), GRACE_MS),
             background,
             size_of=lambda lease: 1 + len(lease[0]) // KEY_BYTES_PER_WEIGHT,
         )
@@ -59,11 +57,9 @@ class Renewals:
             RaftError: see `RaftReplica.propose`.
         """
         node = self._node
-        if node.applied_index() < token or node.machine.version < RenewLeases.SINCE:
+        if node.applied_index() < token:
             # Another node may have granted the lease.
             await node.read_index(deadline_ms)
-        if node.machine.version < RenewLeases.SINCE:
-            raise NotKnownToAll()
         if not wait_s:
             await propose(node, RenewLeases(((key, token),), lease_ms), deadline_ms=deadline_ms)
             return self._left_ms(key, token)

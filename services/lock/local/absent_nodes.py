@@ -10,8 +10,6 @@ import asyncio
 from collections.abc import Container
 from contextlib import suppress
 
-from msgspec.structs import replace
-
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
@@ -19,7 +17,7 @@ from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import DropWaiters
 from ..replicated.machine import LockMachine
-from .waiting import keep_place_ms
+from .waiting import KEEP_PLACE_MS
 
 #: Interval at which the leader checks for silent nodes while requests are waiting.
 LOOK_S = 0.5
@@ -34,7 +32,7 @@ async def drop_absent_waiters(context: NodeContext, node: Replica[LockMachine]) 
         """A request of an earlier boot can be delayed in the network, and reach the leader after the removal."""
         return any(name == context.node_id and boot != context.boot for name, boot in node.machine.inner.boots)
 
-    drop_earlier_boots = DropWaiters(context.node_id, context.boot)
+    drop_earlier_boots = DropWaiters(context.node_id, context.boot, KEEP_PLACE_MS)
     await _drop_own(node, drop_earlier_boots)
     while True:
         if node.leads and node.machine.inner.boots:
@@ -46,7 +44,7 @@ async def drop_absent_waiters(context: NodeContext, node: Replica[LockMachine]) 
         for absent in absent_nodes(node, context.settings.waiter_gone_ms, context.host_state.verdict.stuck):
             # Ignore a failure. The next check tries again, unless the node is reachable by then.
             with suppress(RaftError):
-                await _drop(node, DropWaiters(absent, keep_ms=keep_place_ms(node)))
+                await _drop(node, DropWaiters(absent, keep_ms=KEEP_PLACE_MS))
 
 
 def absent_nodes(node: Replica[LockMachine], gone_ms: int, stuck: Container[str] = ()) -> list[str]:
@@ -63,10 +61,7 @@ async def _drop_own(node: Replica[LockMachine], command: DropWaiters) -> None:
     """Retries the command until it succeeds. Applying it twice is harmless: it keeps this boot's requests."""
     while True:
         try:
-            if node.machine.version < DropWaiters.FIELDS_SINCE["keep_ms"]:
-                # After a restart, this node may not have applied the entry that raised the version.
-                await node.read_index()
-            return await _drop(node, replace(command, keep_ms=keep_place_ms(node)))
+            return await _drop(node, command)
         except RaftError:
             await asyncio.sleep(RETRY_S)
 

@@ -23,14 +23,12 @@ from mufakat_server.common.yielding import in_batches
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
 from mufakat_server.raft.events import CLOSED_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import step_timeout
-from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.cancellations import Cancellations
-from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.idempotency import CANCELLED
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits
+from ..replicated.commands import Acquire, AcquireMany, CancelWaits
 from ..replicated.machine import LockMachine
 from ..replicated.outcomes import OUTCOME_TOPIC, WaitOutcome
 from ..replicated.results import AcquireResult
@@ -56,23 +54,10 @@ class CancelledRequest(NamedTuple):
     waiter: str
 
 
-def keep_place_ms(node: Replica) -> int:
-    """Returns `KEEP_PLACE_MS`, or 0 if some member of the group may not support it."""
-    return KEEP_PLACE_MS if node.machine.version >= CancelWaits.FIELDS_SINCE["keep_ms"] else 0
-
-
 def _cancel_all(requests: tuple[CancelledRequest, ...], keep_ms: int = 0) -> CancelWaits:
-    """Builds one command that cancels the requests. It lists all keys of each request, for two reasons:
-
-    - The state machine looks up a request by key, and would not find it under a key that is already released.
-    - Before version 8 of the log format, a cancellation releases only the keys that it lists.
-    """
+    """Builds one command that cancels the requests. It lists all keys of each request, because the state machine
+    would not find a request under a key that is already released."""
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys), keep_ms)
-
-
-def _cancel_one(request: CancelledRequest) -> CancelWait:
-    """Builds the command for log version 0 (the oldest log format), in which each request has one key."""
-    return CancelWait(request.keys[0], request.owner, request.waiter)
 
 
 class Wait:
@@ -131,13 +116,12 @@ class LockWaits:
         self._background = background
         self._waits: dict[str, Wait] = {}
         self._cancellations: Cancellations[CancelledRequest] = Cancellations(
-            node, _cancel_all, _cancel_one, background, size_of=lambda request: len(request.keys)
+            node, _cancel_all, background, size_of=lambda request: len(request.keys)
         )
         #: The cancellations of the requests that this node has given up.
         self._refusals: Cancellations[CancelledRequest] = Cancellations(
             node,
-            lambda requests: _cancel_all(requests, keep_place_ms(node)),
-            _cancel_one,
+            partial(_cancel_all, keep_ms=KEEP_PLACE_MS),
             background,
             size_of=lambda request: len(request.keys),
         )
@@ -218,21 +202,12 @@ class LockWaits:
     async def _attempt(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> AcquireResult:
         """Makes one attempt. `asked` is the client's original command; `wait.command` has the remaining wait time."""
         result = await call.replicate_at(self._node, wait.command, asked)
-        if result.get("replayed") and self._was_cancelled(wait.command, result):
-            result = await propose(self._node, wait.command, deadline_ms=call.deadline_ms)
         if result.get("waiting"):
             return await self._decision(wait, call.deadline_ms)
         # If the Raft node has stopped in the meantime, this request is being cancelled. Do not report a grant.
         wait.check_not_failed()
         result.pop("waiter", None)
         return result
-
-    def _was_cancelled(self, command: Acquire | AcquireMany, result: AcquireResult) -> bool:
-        """Returns True if `result` grants a lock that is already released. This happens only in log version 0,
-        where a retry gets the stored grant even after the request was cancelled."""
-        if self._node.machine.version > VERSION_0 or "token" not in result:
-            return False
-        return not self.machine.validate(command.key, result["token"])["ok"]
 
     async def _decision(self, wait: Wait, deadline_ms: int) -> AcquireResult:
         extension = self._node.deadlines.extension(deadline_ms, wait_ms=wait.command.wait_ms)

@@ -39,7 +39,7 @@ class UndeliveredMessages(Cancellations[tuple[int, str]]):
     """Requeues messages that were delivered in the log but never reached their client."""
 
     def __init__(self, node: Replica[QueueMachine], background: Background) -> None:
-        super().__init__(node, GiveBack, unseen, background)
+        super().__init__(node, GiveBack, background)
 
     def requeue(self, result: DequeueResult) -> None:
         """Requeues the messages of a dequeue result."""
@@ -52,7 +52,7 @@ class AbandonedDeliveries(Cancellations[Delivery]):
     """Requeues the unacknowledged messages of consumers that disconnected from this node."""
 
     def __init__(self, node: Replica[QueueMachine], background: Background) -> None:
-        super().__init__(node, _give_back, lambda delivery: unseen(delivery[:2]), background)
+        super().__init__(node, _give_back, background)
         #: The deliveries of broken connections that are still in their grace period.
         self._in_grace_period: dict[Unacked, None] = {}
 

@@ -32,7 +32,7 @@ def quick_retries(monkeypatch):
 
 
 def cancellations_of(node: Any) -> Cancellations:
-    return Cancellations(node, CancelWaits, lambda wait: CancelWaits((wait,)), Background())
+    return Cancellations(node, CancelWaits, Background())
 
 
 def leader_with_waiters_of(*nodes: str) -> Any:

@@ -16,7 +16,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.lock.local.waiting import FROZEN_MS, LockWaits, keep_place_ms
+from mufakat_server.services.lock.local.waiting import FROZEN_MS, KEEP_PLACE_MS, LockWaits
 from mufakat_server.services.lock.replicated.commands import Acquire, DropWaiters, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from tests.services.calls import FakeCall
@@ -132,7 +132,7 @@ class Node:
             task.cancel()
         await self.background.stop()
         self.begin_boot()
-        await self.world.say(DropWaiters(self.id, self.boot, keep_place_ms(self)), self)
+        await self.world.say(DropWaiters(self.id, self.boot, KEEP_PLACE_MS), self)
 
 
 def _fail(future: asyncio.Future, error: RaftError) -> None:
@@ -196,7 +196,7 @@ class World:
                     node.install_snapshot_of(self.newest())
                 self.catch_up()
             else:
-                await self.say(DropWaiters(node.id, keep_ms=keep_place_ms(node)))
+                await self.say(DropWaiters(node.id, keep_ms=KEEP_PLACE_MS))
 
     async def use(self, owner: str) -> None:
         """Runs one client. Each round makes a few attempts to acquire a lock and abandons some of them."""
@@ -264,8 +264,7 @@ def _is_ok(task: asyncio.Task, connection: FakeCall) -> bool:
 
 async def _run(seed: int) -> World:
     world = World(seed)
-    if seed % 2 == 0:
-        await world.say(RaiseVersion(KNOWN))
+    await world.say(RaiseVersion(KNOWN))
     time = asyncio.create_task(world.keep_time())
     disturbing = asyncio.create_task(world.disturb())
     await asyncio.gather(*(world.use(f"owner{number}") for number in range(CLIENTS)))

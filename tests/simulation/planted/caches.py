@@ -131,8 +131,8 @@ BUGS = (
     Bug(
         "lease_goes_with_its_first_telling",
         f"{_FILLING}._fill_command",
-        "bool(caller.claim) and",
-        "False and",
+        "beside=bool(caller.claim)",
+        "beside=False",
         group="cache",
         symptom="a client that was told a lease cannot fill",
     ),

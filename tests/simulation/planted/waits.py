@@ -155,7 +155,7 @@ BUGS = (
     Bug(
         "earlier_boots_stay_in_line",
         "services.lock.local.absent_nodes:_drop_own",
-        "return await _drop(node, replace(command, keep_ms=keep_place_ms(node)))",
+        "return await _drop(node, command)",
         "return None",
         group="lock",
         symptom="a lock is granted to a client whose node has been started anew",
