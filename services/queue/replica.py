@@ -1,13 +1,13 @@
 """Gives typed access to this node's replica of the queue group."""
 
-from mufakat_server.raft.capabilities import PayloadReplica
+from mufakat_server.raft.capabilities import FullReplica
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.replica import Replica
 
 from .replicated.machine import QueueMachine
 from .replicated.store import QueueStore
 
-QueueReplica = PayloadReplica[ReplicatedMachine[QueueMachine]]
+QueueReplica = FullReplica[ReplicatedMachine[QueueMachine]]
 
 
 def store_of(node: Replica[QueueMachine]) -> QueueStore:

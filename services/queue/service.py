@@ -34,7 +34,7 @@ OPERATIONS = (*operations.queue, *schedules.queue, *moves.queue, *sweeps.queue)
 
 def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     """Creates the local queue state of a node and registers the queue metrics."""
-    wait_lists = WaitLists(node)
+    wait_lists = WaitLists(node, context.settings.heartbeat_ms)
     undelivered = UndeliveredMessages(node, context.background)
     abandoned = AbandonedDeliveries(node, context.background)
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])

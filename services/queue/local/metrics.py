@@ -94,6 +94,7 @@ class QueueMetrics:
         for queue, count in self._deliveries.rows(named):
             yield metrics.mufakat_queue_delivered_total, (queue,), count
         yield metrics.mufakat_queue_silent_consumers, (), self._wait_lists.skipped
+        yield metrics.mufakat_queue_unused_turns_total, (), self._wait_lists.sharing.unused_turns
         # These counters rise while a restarted node replays its log, which would look like new events.
         replayed = metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_queue_taken_total
         store = store_of(node)

@@ -7,6 +7,7 @@ The lists are not replicated: if the node dies, its clients notice and retry.
 - A woken consumer has a *claim* on that queue until it leaves or falls asleep again. If the queue then has more
   messages than claims, the next consumer is woken. So no message is stranded if a consumer fails after its wake-up,
   or takes a message from another queue of its set.
+- At a limited queue, a wake-up may first wait briefly for the consumers of other nodes (`sharing`).
 - A claim reserves nothing. If another consumer takes the message first, the woken consumer keeps its position.
 
 Only events wake a consumer: ready messages, an installed snapshot, and a stored response for its idempotency key. A
@@ -23,12 +24,11 @@ from mufakat_server.common.structures.prefix_table import PrefixTable
 from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.idempotency import stored_topic
-from mufakat_server.services.base.replicated.replica import Replica
 
 from ..delivery.queue_sets import Source
-from ..replica import store_of
+from ..replica import QueueReplica, store_of
 from ..replicated.events import READY_TOPIC
-from ..replicated.machine import QueueMachine
+from .sharing import Sharing
 from .sleepers import ListsByQueue, Waiter, WaitList
 
 #: Maximum number of waiting consumers per node, over all queues.
@@ -38,12 +38,13 @@ LISTED_NAMES_MAX = 300_000
 
 
 class WaitLists:
-    def __init__(self, node: Replica[QueueMachine]) -> None:
+    def __init__(self, node: QueueReplica, heartbeat_ms: int) -> None:
         self._node = node
         node.subscribe(READY_TOPIC, self._wake_for)
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(UNAVAILABLE_TOPIC, self._wake_all)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
+        self.sharing = Sharing(node, heartbeat_ms, self._wake_for)
         #: Spreads wake-ups over event loop iterations, because one log entry can wake 1,000 consumers.
         self._waking = LoopBudget(WAKEUP_BUDGET)
         #: The wait lists of single queues by name, and those of sets by `QueueSet.key`.
@@ -199,8 +200,9 @@ class WaitLists:
             self._waking.wake(waiter.future)
             waiter.future = None
 
-    def _wake_for(self, name: str) -> None:
-        """Wakes consumers until each deliverable message of the queue has a claim, or none of them is asleep."""
+    def _wake_for(self, name: str, heartbeats: int = 0) -> None:
+        """Wakes consumers until each deliverable message of the queue has a claim, or none of them is asleep.
+        `heartbeats` is the time for which this node has already waited for its turn."""
         if not (self._of_sets or name in self._of_queues) or not self._node.machine.has_state:
             return
         store = store_of(self._node)
@@ -210,6 +212,8 @@ class WaitLists:
             if self._of_sets and claims < store.dispatcher.available(store.queues[name]):
                 candidates += (self._of_lists.first(name), *self._prefixes_of(name))
             sleepers = [(number, each) for each in candidates if each and (number := each.asleep.first())]
+            if self.sharing.orders:
+                sleepers = [each for each in sleepers if self.sharing.has_turn(each[1].source, name, heartbeats)]
             if not sleepers:
                 return
             number, wait_list = min(sleepers)

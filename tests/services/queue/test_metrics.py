@@ -36,7 +36,7 @@ def crowded(queue):
 def measured(queue: Driver, *named: str, **options: bool) -> dict[str, dict[str, float]]:
     """Returns the metric values by metric name and queue name."""
     found: dict[str, dict[str, float]] = {}
-    wait_lists = WaitLists(LoneNode())
+    wait_lists = WaitLists(LoneNode(), heartbeat_ms=50)
     for family, labels, value in measure(Metrics(), queue.machine.store, wait_lists, named, queue.time_ms, **options):
         found.setdefault(family.name, {})["/".join(labels)] = value
     return found

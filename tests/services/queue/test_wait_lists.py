@@ -21,7 +21,7 @@ class Room:
     def __init__(self):
         self.node = LoneNode()
         self.node.log.apply(RaiseVersion(KNOWN))
-        self.lists = waiting.WaitLists(self.node)
+        self.lists = waiting.WaitLists(self.node, heartbeat_ms=50)
         #: Waiter -> its place in the wait list, and its latest sleep.
         self.places, self.sleeps = {}, {}
 

@@ -2,7 +2,7 @@
 
 - No limit is exceeded: `LimitsModel` judges each command when the first node applies it.
 - No allowed message waits: what the model allows before the next timer must be ready now, and a consumer must be
-  awake for it unless none is asleep.
+  awake for it unless none is asleep or the node waits for its turn.
 
 The model uses cluster time, which is never faster than real time. The Raft invariants check that.
 """
@@ -74,7 +74,8 @@ class LimitChecker:
             self._run.world.count(f"queue: limited by {obstacle}")
         for queue in self._model.allowed(machine.store, now_ms + HORIZON_MS if due_ms is None else due_ms - 1):
             lists = (wait_lists._of_queues.get(queue), wait_lists._of_sets.get(PREFIX))
+            attended = wait_lists._claims.keys() | wait_lists.sharing._timers.keys()
             if not machine.has_ready(queue):
                 self._run.fail(f"{node}: a message of {queue} is allowed, but neither ready nor awaited by a timer")
-            elif any(each and each.asleep for each in lists) and queue not in wait_lists._claims:
+            elif any(each and each.asleep for each in lists) and queue not in attended:
                 self._run.fail(f"{node}: a message of {queue} is allowed, and its consumers sleep")
