@@ -23,7 +23,7 @@ def decide(core: RaftCore, request: JoinRequest, group_id: str, config: NodeConf
     if not founding.has_group(core):
         reply = wait(core) if core.admission.joining else JoinReply(EMPTY, core.state.term)
         return replace(reply, invites=_invites(core, request))
-    if trust.is_foreign(core, request.node, request.incarnation, group_id):
+    if trust.is_foreign(core, group_id):
         reason = reasons.other_group_id(config.group, request.node, group_id, core.id, trust.reported_group_id(core))
         return JoinReply(OTHER_GROUP_ID, core.state.term, reason=reason)
     if core.state.role is not Role.LEADER:
@@ -59,7 +59,7 @@ def confirm(core: RaftCore, request: JoinRequest, begins: int) -> JoinReply:
     committed = core.configurations.at(core.log.commit_index)
     if core.state.role is not Role.LEADER or committed.incarnation_of(request.node) != request.incarnation:
         return wait(core)
-    return JoinReply(ADMITTED, core.state.term, core.id, commit_index=core.log.commit_index, begins=begins)
+    return JoinReply(ADMITTED, core.state.term, core.id, begins=begins)
 
 
 def wait(core: RaftCore) -> JoinReply:

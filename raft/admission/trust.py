@@ -26,19 +26,15 @@ def meet(core: Server, peer: NodeId, incarnation: str, group_id: str, message: o
         core.admission.on_leader_identity(peer, message.term, group_id.removeprefix(DRAFT_PREFIX))
 
 
-def is_foreign(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:
-    """Returns True if the peer's data certainly belongs to another group."""
-    own = reported_group_id(core)
-    if group_id == UNKNOWN_GROUP_ID and is_founded(own):
-        # A member of release 0.2.0 or older reports no identity until it learns that the first entry is committed.
-        return not _is_bound(core, peer, incarnation)
-    return not may_be_the_same(own, group_id)
+def is_foreign(core: Server, group_id: str) -> bool:
+    """Returns True if a peer's data with this identity certainly belongs to another group."""
+    return not may_be_the_same(reported_group_id(core), group_id)
 
 
 def is_expected_disk(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:
     """Returns True if the peer has the disk that its id is bound to, or a disk that the id could be bound to."""
     is_same = core.configuration.incarnation_of(peer) in ("", incarnation)
-    return is_same and not is_foreign(core, peer, incarnation, group_id)
+    return is_same and not is_foreign(core, group_id)
 
 
 def does_reply_count(core: Server, peer: NodeId, incarnation: str, group_id: str) -> bool:
@@ -64,7 +60,7 @@ def _is_of_this_group(core: Server, peer: NodeId, incarnation: str, group_id: st
     own = founding.committed_group_id(core)
     if group_id.startswith(DRAFT_PREFIX):
         return group_id == DRAFT_PREFIX + own
-    if is_foreign(core, peer, incarnation, group_id):
+    if is_foreign(core, group_id):
         return False
     return (
         group_id == ANY_GROUP_ID or UNKNOWN_GROUP_ID not in (own, group_id) or is_known_disk(core, peer, incarnation)

@@ -63,8 +63,6 @@ def prepare_to_follow(raft: Server, leader: NodeId, term: Term) -> bool:
     if not is_draft(raft):
         # This node may have got its group after the transport accepted the message.
         return not (group_id and raft.admission.group_id)
-    # A leader of release 0.2.0 or older reports no identity for a draft. Keep the draft that it has sent itself.
-    if group_id or leader != raft.state.leader:
-        empty = raft.log.snapshot
-        raft.log, raft.configurations = RaftLog(empty, ()), ConfigurationHistory(0, empty.configuration, ())
+    empty = raft.log.snapshot
+    raft.log, raft.configurations = RaftLog(empty, ()), ConfigurationHistory(0, empty.configuration, ())
     return True

@@ -111,8 +111,7 @@ class Leases:
         replied_ms = self._replied_ms.get(reply)
         if replied_ms is not None:
             self.valid_until_ms = max(self.valid_until_ms, replied_ms + duration_ms)
-        index, exceptions = message.release
-        self.released_index = max(self.released_index, min(exceptions) - 1 if exceptions else index)
+        self.released_index = max(self.released_index, message.release[0])
         self.wanted = message.wants_applied
 
     # Leader

@@ -59,8 +59,8 @@ class AppendEntries(CoreMessage, frozen=True, tag=3):
     #: `(reply number, duration in ms)` of a lease that lets the follower serve reads from its cache, or `(0, 0)`. The
     #: lease counts from the time when the follower sent the reply with that `number` (`raft.core.leases`).
     lease: tuple[int, int] = (0, 0)
-    #: `(index, exceptions)`: the follower may send its clients the responses for all log entries up to `index`. Only
-    #: older releases send `exceptions`, the indexes that must still wait.
+    #: `(index, ())`: the follower may send its clients the responses for all log entries up to `index`. The empty
+    #: list is unused, but a node of release 0.4.0 requires it.
     release: tuple[Index, tuple[Index, ...]] = (0, ())
     #: True if the follower must send `Applied` as soon as it applies entries. The leader is waiting to learn of that.
     wants_applied: bool = False

@@ -315,10 +315,6 @@ class RaftCore(Server):
         """Promotes none of these learners to voter."""
         self.held_back = learners
 
-    def allow_storing_lease_ms(self, is_allowed: bool) -> None:
-        """Sets whether all members can decode a configuration that has the duration of the read leases."""
-        self.may_store_lease_ms = is_allowed
-
     def open_terms_late(self, stop_ms_min: int) -> None:
         """Makes each later term of this leader wait for `open_term`. A pause of the leader then stops cluster time
         only if that saves at least `stop_ms_min`."""

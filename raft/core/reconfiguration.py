@@ -111,7 +111,7 @@ def maybe_promote(raft: Server, peer: NodeId) -> None:
 def maybe_propose_lease_duration(raft: Server) -> None:
     """Leader: proposes a configuration with the read lease duration that it needs, if the value differs."""
     lease_ms, configuration = leases.duration_to_agree_ms(raft), raft.configuration
-    if lease_ms == configuration.lease_ms or not raft.may_store_lease_ms:
+    if lease_ms == configuration.lease_ms:
         return
     try:
         propose(raft, replace(configuration, lease_ms=lease_ms))

@@ -144,9 +144,6 @@ class Server(ABC):
         self.held_back: frozenset[NodeId] = frozenset()
         #: Sick members (`raft.health`). They get no new read leases, so that no response waits for them.
         self.avoided: frozenset[NodeId] = frozenset()
-        #: True if the leader may store `lease_ms` (the read lease duration) in the configuration. False while a
-        #: member might still run a release of log version 0, which cannot decode that field.
-        self.may_store_lease_ms = True
         #: Leader: index of its no-op. Membership changes wait until it is committed.
         self.term_start_index: Index = 0
         #: If True, a new leader accepts no proposal, confirms no read and grants no lease until `RaftCore.open_term`.
@@ -235,7 +232,7 @@ class Server(ABC):
         acked_sequence = messages.sequence_before(self.state.term)
         progress = Progress(next_index=next_index, now_ms=contact_ms, acked_sequence=acked_sequence)
         if needs_binding(self.configuration, peer):
-            # The disk may hold another group's log, which a node of release 0.2.0 or older would overwrite.
+            # Only bound disks get entries. This disk may hold another group's log.
             progress.suspend()
         return progress
 

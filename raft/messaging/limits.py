@@ -16,14 +16,10 @@ from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 from ..core.config import CoreConfig
 from .peer_messages import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX
 
-#: Maximum size of a message's fixed fields (numbers and two node ids), without entries, commands or index lists.
+#: Maximum size of a message's fixed fields (numbers and two node ids), without entries or commands.
 MESSAGE_OVERHEAD_BYTES = 512
-#: Maximum overhead of an entry or command in a message, and maximum size of a packed number.
+#: Maximum overhead of an entry or command in a message.
 ENTRY_OVERHEAD_BYTES = 32
-NUMBER_BYTES = 9
-#: A message may list the log indexes of writes whose responses are held back until caches are invalidated. This is
-#: the maximum size of that list, which has at most 1024 indexes. Only older releases send such a list.
-HELD_BYTES_MAX = 1024 * NUMBER_BYTES
 
 #: Maximum size of a packed command. An AppendEntries with only this command still fits into a frame.
 COMMAND_BYTES_MAX = MESSAGE_BYTES_MAX - (64 << 10)
@@ -39,7 +35,7 @@ LARGE_BYTES = 10 << 10
 
 def check_limits(config: CoreConfig) -> None:
     """Raises ValueError if this Raft configuration allows a message that does not fit into a frame."""
-    around = MESSAGE_OVERHEAD_BYTES + HELD_BYTES_MAX
+    around = MESSAGE_OVERHEAD_BYTES
     largest = {
         "a command alone": COMMAND_BYTES_MAX + ENTRY_OVERHEAD_BYTES + around,
         "append_bytes_max": config.append_bytes_max + config.append_entries_max * ENTRY_OVERHEAD_BYTES + around,

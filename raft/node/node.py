@@ -55,7 +55,7 @@ from ..runtime.pulse import Pulse
 from ..snapshots.loading import Loading, recovered_core
 from ..snapshots.snapshotter import Snapshotter
 from ..snapshots.transfer import SnapshotReceiving, SnapshotSending
-from ..state_machine import VERSION_0, StateMachineT
+from ..state_machine import StateMachineT
 from ..storage import Recovered, Storage
 from ..storage.disk_limits import DiskLimits, DiskUsage
 from ..storage.disk_queue import DiskQueue
@@ -563,8 +563,6 @@ class RaftNode(Driver[StateMachineT]):
                 return
             if self.core.configurations.latest.learners:
                 self.core.hold_back(self.versions.held_back())
-            if (is_upgraded := self.machine.version > VERSION_0) != self.core.may_store_lease_ms:
-                self.core.allow_storing_lease_ms(is_upgraded)
             self.turn(now_ms, messages, lost_peers)
             self._serves_until_ms = 0
             if self._has_sent:

@@ -49,8 +49,7 @@ async def _reaches_itself(
 ) -> bool:
     try:
         async with session.get(f"{endpoint.url}{NAMESAKE_PATH}", **endpoint.options) as answer:
-            # Another node responds with 409, or with 404 if it runs an earlier release that lacks this route.
-            if answer.status in (404, 409):
+            if answer.status == 409:
                 log.error(
                     "another node responds at this node's address in MUFAKAT_CLUSTER",
                     address=identity.address,

@@ -301,7 +301,7 @@ class PeerListener:
     def _is_foreign(self, peer: NodeId, claims: PeerClaims) -> bool:
         """Returns True if the peer shares no group with this node. Its handshake passed if this node was empty."""
         return all(
-            trust.is_foreign(node.core, peer, *claims.of(group)) and not self._may_stream(node, peer, claims)
+            trust.is_foreign(node.core, claims.of(group)[1]) and not self._may_stream(node, peer, claims)
             for group, node in self._nodes.items()
         )
 
@@ -409,7 +409,7 @@ class PeerListener:
         if trust.is_request_accepted(node.core, peer, incarnation, group_id):
             return True
         mismatch = (node.group, peer, group_id)
-        if mismatch not in self._logged_mismatches and trust.is_foreign(node.core, peer, incarnation, group_id):
+        if mismatch not in self._logged_mismatches and trust.is_foreign(node.core, group_id):
             self._logged_mismatches.add(mismatch)
             logger.warning(
                 "peer's data has a different group identity; its requests are rejected",

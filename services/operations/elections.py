@@ -52,7 +52,7 @@ class Elections(Answer, kw_only=True):
 
     `resumed_after_ms` is the time from the start until this node could respond to writes again. It is null until
     then, and stays null if the term ends first. The cache resumes about one read lease after the first commit if a
-    node is missing, because that node might still serve old values. Older releases do not report this field.
+    node is missing, because that node might still serve old values.
 
     Each of the `steps` has a `node`, the time `after_ms` since the start, and one of these events: `leader_lost`;
     `transfer` (leadership transfer); `pre_vote` (this node requested pre-votes); `vote` (this node voted for `node`);

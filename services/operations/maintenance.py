@@ -19,7 +19,6 @@ from mufakat_server.common.yielding import in_slices
 from mufakat_server.raft.administration import Administration
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.payload_refs import Listed, Payload, in_groups, listed_in_all
-from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.backup import BACKUP_RECORD_BYTES, BackupEncoder, BackupHead
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
 from mufakat_server.services.base.api.answers import Answer
@@ -30,7 +29,6 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.environment import Environment
 from mufakat_server.services.base.node.exit_reasons import describe
 from mufakat_server.services.base.node.last_backup import record_backup
-from mufakat_server.services.base.replicated.machine import VERSION_0_CHUNK
 from mufakat_server.services.base.version import VERSION
 
 from .groups import GroupQuery, OneGroup, single_group
@@ -79,13 +77,12 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
     context, group = call.context, single_group(call, body.group)
     async with _copying(context, "Other backups are running at this node"):
         node, admin = context.nodes[group], context.admins[group]
+        await context.wait_started(group, call.deadline_ms)
         await node.read_index(call.deadline_ms)
         meta, chunks = _copy(admin)
         head = BackupHead(
             context.host_state.wall_clock.now_ms(), group, context.node_id, VERSION, context.host_state.cluster.id
         )
-        if node.machine.version == VERSION_0:
-            chunks = chain((VERSION_0_CHUNK,), chunks)
         async with admin.keeping_payloads() as (manifest, in_memory):
             encoder = BackupEncoder(head, meta, manifest)
             yield File(f"{group}-{meta.index}.backup", BACKUP_CONTENT_TYPE)

@@ -76,7 +76,7 @@ class ReadyNode(Answer, kw_only=True):
     """Status 200 if this node is ready in every group, and otherwise 503 with `reasons`. A ready node is a voter,
     knows a leader, is not receiving a snapshot, and is at most 1,000 entries behind the leader's last known commit
     index. It has also applied everything that the group had committed when the node started, and its disk is
-    neither full nor stuck. Its link to the leader is not blocked."""
+    neither full nor stuck. Its link to the leader is not blocked, and the log version is high enough."""
 
     id: str
 
@@ -160,8 +160,8 @@ class Status(Answer, kw_only=True):
     seconds ago, or is null if they are unknown. `cluster` is as in `/health`. `pid` and `data_dir` describe the
     node's process. `certificates` has the seconds until the TLS certificates for `clients` and `peers`
     or their CAs expire. `certificate_authorities` has the same for the CAs alone, if the node knows them.
-    `peer_refusals` has the reason for each peer to which the cluster secret, TLS or another node at its address
-    prevents a connection.
+    `peer_refusals` has the reason for each peer to which the cluster secret, TLS, an old release or another node at
+    its address prevents a connection.
     `redis` is the `host:port` of the Redis listener, or null if it is disabled. `redis_problem` says why an
     enabled listener is off, or is null. `token_file_problem` says why the token file
     is unusable, or is null. `refused` maps each group with damaged data to the problem. `too_new` maps

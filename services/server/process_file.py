@@ -19,7 +19,6 @@ from typing import Any
 from mufakat_server.common.system.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.services.compat.detection import mark_version0_logs
-from mufakat_server.services.compat.pid_files import recorded_process
 
 try:
     import fcntl
@@ -174,23 +173,6 @@ def probe_lock(directory: Path) -> LockState:
         return LockState(not _is_free(descriptor), _decode(content), was_starting, started)
     finally:
         os.close(descriptor)
-
-
-def probe_any_release(data_dir: Path) -> LockState:
-    """Like `probe_lock`, but also finds a node of the release of log version 0 by its pid file. Raises OSError."""
-    seen = probe_lock(data_dir)
-    if seen.is_held or (recorded := recorded_process(data_dir)) is None:
-        return seen
-    pid, started, is_alive = recorded
-    return LockState(is_alive, ProcessRecord("", pid, started), started=started)
-
-
-def runs_version0(data_dir: Path) -> bool:
-    """Returns whether a node of the release of log version 0 runs on this data directory. Raises OSError."""
-    if (recorded := recorded_process(data_dir)) is None:
-        return False
-    _, _, is_alive = recorded
-    return is_alive and not probe_lock(data_dir).is_held
 
 
 def _is_free(descriptor: int) -> bool:

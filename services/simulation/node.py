@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from operator import attrgetter
 from pathlib import Path
 from random import Random
 
@@ -101,12 +100,6 @@ class Node:
     @property
     def is_frozen(self) -> bool:
         return self.process is not None and self.process.state is State.FROZEN
-
-    # Earlier releases had these names. Programs reach them through `SimulatedCluster.world`.
-    here = property(attrgetter("context"))
-    lives = property(attrgetter("start_count"))
-    runs = property(attrgetter("is_running"))
-    serves = property(attrgetter("is_serving"))
 
     def start(self) -> None:
         """Starts the node. On a suspended computer, the start is delayed until `resume`.

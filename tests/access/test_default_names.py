@@ -1,9 +1,12 @@
 """Tests the idempotency keys of tokens whose default name, such as `client-2`, changes with their position."""
 
+from contextlib import nullcontext
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
+from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.key_archive import KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
@@ -16,6 +19,11 @@ from tests.services.log import Log
 async def teams():
     async with serving_teams("queue") as teams:
         yield teams
+
+
+def as_in_version_9():
+    """Makes the nodes store each key under the token's name, as in the data of earlier releases."""
+    return patch.object(Call, "_outdated_key", lambda call, token, _: f"{token.name}\1{call.given_key}")
 
 
 @pytest.mark.parametrize("change", [Teams.reload, Teams.restart])
@@ -33,7 +41,8 @@ async def test_retry_is_recognized_after_a_change_of_the_tokens(teams, change, l
 @pytest.mark.parametrize("version", [OLD, KNOWN])
 async def test_token_does_not_inherit_the_keys_of_the_token_that_had_its_name(teams, version):
     teams.log.apply(RaiseVersion(version))
-    await teams.push("a", queue="a:jobs")
+    with as_in_version_9() if version == OLD else nullcontext():
+        await teams.push("a", queue="a:jobs")
     teams.upgrade()
 
     teams.reload(B)
@@ -55,25 +64,12 @@ async def test_tokens_with_the_same_rights_do_not_share_results(teams, other):
 @pytest.mark.parametrize("name", ["shop", "client", "client-2"])
 async def test_tokens_with_the_same_given_name_share_their_keys_for_a_rotation(teams, name):
     teams.restart(f"{B} name={name}", f"{TWIN} name={name}")
-    before = await teams.push("b", "before")
+    with as_in_version_9():
+        before = await teams.push("b", "before")
     teams.upgrade()
     after = await teams.push("b", "after")
 
     assert [replayed(before), replayed(after)] == [await teams.push("twin", key) for key in ("before", "after")]
-
-
-async def test_mixed_cluster_stores_the_key_where_an_older_node_looks_for_it(teams):
-    await teams.push("b")
-
-    assert ["client-2\1k"] == teams.keys
-
-
-async def test_upgraded_node_of_a_mixed_cluster_recognizes_a_retry_after_a_reload(teams):
-    first = await teams.push("b")
-
-    teams.reload(B)
-
-    assert replayed(first) == await teams.push("b")
 
 
 @pytest.mark.parametrize("lines", [[A, B], [B]], ids=["same tokens", "revoked"])
@@ -81,8 +77,10 @@ async def test_upgraded_node_of_a_mixed_cluster_recognizes_a_retry_after_a_reloa
 async def test_key_from_before_the_upgrade_is_recognized_until_it_expires(teams, lines, is_archived):
     if is_archived:
         teams.log.apply(SetLimits((("idempotency_keys_max", 1),)))
-    first = await teams.push("b")
-    await teams.push("b", "another key")
+    with as_in_version_9():
+        first = await teams.push("b")
+        await teams.push("b", "another key")
+    assert teams.keys[-2] == "client-2\1k"
 
     teams.upgrade()
     teams.reload(*lines)
@@ -91,23 +89,6 @@ async def test_key_from_before_the_upgrade_is_recognized_until_it_expires(teams,
     teams.log.advance(KEEP_MS)
     second = await teams.push("b")
     assert first["msg_id"] != second["msg_id"] and replayed(second) == await teams.push("b")
-
-
-async def test_node_that_has_not_applied_the_upgrade_does_not_repeat_a_request(teams):
-    """The first attempt has used the new form of the key at another node."""
-    teams.restart(B)
-    async with serving_teams("queue") as twin:
-        twin.upgrade()
-        twin.restart(B)
-        entries, append = [], twin.log.commit
-        twin.log.commit = lambda entry: entries.append(entry) or append(entry)
-        first = await twin.push("b")
-
-    teams.cluster.replica().before_append = lambda: (teams.upgrade(), teams.log.commit(*entries))
-    retry = await teams.push("b")
-
-    assert replayed(first) == retry
-    assert [None, twin.keys[-1], "client\1k", twin.keys[-1]] == teams.keys
 
 
 @pytest.mark.parametrize(
@@ -152,7 +133,8 @@ async def test_retry_gets_its_fill_lease(version):
             async with teams.cluster.clients["node1"].get(path, headers=headers(team, "k")) as response:
                 return (await response.json()).get("lease")
 
-        first = await lease("b")
+        with as_in_version_9() if version == OLD else nullcontext():
+            first = await lease("b")
         teams.upgrade()
         teams.reload(B, A, TWIN)
 

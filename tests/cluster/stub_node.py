@@ -6,13 +6,11 @@ is the first node of the cluster that accepts connections. Its term is its 1-bas
 Marker files next to the data directory change the stub's behaviour:
 - `unready`: it reports that it is not ready.
 - `stuck`: it reports that its disk is stuck.
-- `too_new`: it reports data of a newer release, in the words of release 34a1b20.
+- `too_new`: it reports data of a newer release.
 - `damaged`: it reports that its data of the group `queue` is damaged.
 - `refuse`: it exits at once with an error message.
 - `hang`: it ignores SIGTERM.
 - `late`: it starts and stops slowly.
-
-Without a cluster id, the stub imitates release fc3f489: it does not lock its directory and reports fewer fields.
 """
 
 import json
@@ -30,13 +28,12 @@ STARTED = time.monotonic()
 NODE_ID = os.environ["MUFAKAT_NODE_ID"]
 GROUPS = os.environ["MUFAKAT_GROUPS"].split(",")
 FOLDER = Path(os.environ["MUFAKAT_DATA_DIR"]).parent
-IS_EARLIER = "MUFAKAT_CLUSTER_ID" not in os.environ
 CLUSTER = [part.partition("=")[::2] for part in os.environ["MUFAKAT_CLUSTER"].split(",")]
 PORTS = {node_id: int(address.rpartition(":")[2]) for node_id, address in CLUSTER}
 REDIS_PORT = os.environ.get("MUFAKAT_REDIS_PORT", "0")
 #: The delay of startup and shutdown if the marker file `late` exists.
 LATE_SECONDS = 1.0
-TOO_NEW = "/data: entry 3 begins version 9 of the group's log, and this release knows version 7"
+TOO_NEW = "a release that supports log version 9"
 
 
 def accepts(port: int) -> bool:
@@ -59,19 +56,14 @@ def admission() -> dict[str, object]:
     }
 
 
-def earlier_status() -> dict[str, object]:
-    told = {"ok": True, "id": NODE_ID, "node": NODE_ID, "version": "0.1.0", "uptime_s": 1.0, "warnings": []}
-    known = {key: value for key, value in admission().items() if key != "membership"}
-    return {**told, "members": dict(CLUSTER), "groups": dict.fromkeys(GROUPS, known), "not_ready": {}, "refused": {}}
-
-
 def status() -> dict[str, object]:
     reasons = {"lock": "no leader is known"} if (FOLDER / "unready").exists() else {}
-    refused = dict.fromkeys(GROUPS, TOO_NEW) if (FOLDER / "too_new").exists() else {}
-    for group in refused:
-        reasons[group] = f"this node takes no part: {TOO_NEW}; start the version that wrote it, or a newer one"
+    too_new = dict.fromkeys(GROUPS, TOO_NEW) if (FOLDER / "too_new").exists() else {}
+    reasons |= dict.fromkeys(too_new, "this node takes no part, because its data is too new")
+    refused = {}
     if (FOLDER / "damaged").exists():
         refused["queue"] = reasons["queue"] = "a checksum is wrong"
+    served = [group for group in GROUPS if group not in refused | too_new]
     sick = {}
     if (FOLDER / "stuck").exists():
         problem = f"{NODE_ID} is sick: stuck disk"
@@ -88,8 +80,9 @@ def status() -> dict[str, object]:
         "redis": f"127.0.0.1:{REDIS_PORT}" if REDIS_PORT != "0" else None,
         "authentication": "MUFAKAT_AUTH_TOKENS" in os.environ,
         "members": dict(CLUSTER),
-        "groups": {group: admission() | {"ready": group not in reasons} for group in GROUPS if group not in refused},
+        "groups": {group: admission() | {"ready": group not in reasons} for group in served},
         "refused": refused,
+        "too_new": too_new,
         "not_ready": reasons,
         "sick": sick,
     }
@@ -97,11 +90,8 @@ def status() -> dict[str, object]:
 
 class Answers(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        if IS_EARLIER:
-            answer = earlier_status() if self.path == "/status" else {"ok": True, "id": NODE_ID}
-        else:
-            known = {"ok": True, "id": NODE_ID, "cluster": os.environ["MUFAKAT_CLUSTER_ID"]}
-            answer = status() if self.path == "/status" else known
+        known = {"ok": True, "id": NODE_ID, "cluster": os.environ["MUFAKAT_CLUSTER_ID"]}
+        answer = status() if self.path == "/status" else known
         body = json.dumps(answer).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
@@ -122,8 +112,7 @@ def stop(*_: object) -> None:
         if server is not None and (FOLDER / "late").exists():
             server.socket.close()
             time.sleep(LATE_SECONDS)
-        if not IS_EARLIER:
-            process.leave()
+        process.leave()
         os._exit(0)
 
 
@@ -132,11 +121,9 @@ if (FOLDER / "late").exists():
     time.sleep(LATE_SECONDS)
 if (FOLDER / "refuse").exists():
     sys.exit("the stub was told to refuse")
-if not IS_EARLIER:
-    process = take_process(os.environ["MUFAKAT_DATA_DIR"], os.environ.get(INHERITED_VARIABLE, ""))
+process = take_process(os.environ["MUFAKAT_DATA_DIR"], os.environ.get(INHERITED_VARIABLE, ""))
 signal.signal(signal.SIGTERM, stop)
-if not IS_EARLIER:
-    process.note(NODE_ID)
+process.note(NODE_ID)
 print(f"{NODE_ID} serves", flush=True)
 server = Server(("127.0.0.1", PORTS[NODE_ID]), Answers)
 server.serve_forever()

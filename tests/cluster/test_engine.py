@@ -171,17 +171,6 @@ def test_new_cluster_rejects_the_volumes_of_another_cluster(backend, docker):
     assert "--volume mufakat_node1:/stored/mufakat_node1:ro" in run and run.endswith("-name CLUSTER")
 
 
-@pytest.mark.parametrize(
-    ("environ", "says"),
-    [(["MUFAKAT_CLUSTER_ID=", "MUFAKAT_NODE_ID=node1"], True), (["MUFAKAT_NODE_ID=node1"], False)],
-)
-def test_containers_of_fc3f489_are_recognized_by_their_environment(backend, environ, says, monkeypatch):
-    """They report no cluster id, and must be distinguished from containers that a user started with compose."""
-    monkeypatch.setattr(DockerBackend, "_containers", lambda _: {"node1": {"Config": {"Env": environ}}})
-
-    assert backend.reports_cluster_id(backend.topology.node("node1")) == says
-
-
 def test_prebuilt_image_is_used_without_a_build(backend, docker):
     """A host without access to a registry uses an image that was copied to it."""
     (docker / "ps").write_text("")

@@ -123,7 +123,7 @@ def test_an_older_cluster_keeps_its_peer_ports_and_gets_redis(stubs, request_com
 
     backend = up(stubs, request_combined)
 
-    assert "MUFAKAT_PEER_PORT_OFFSET" not in backend.node_environ(backend.topology.nodes[0])
+    assert backend.node_environ(backend.topology.nodes[0])["MUFAKAT_PEER_PORT_OFFSET"] == "10000"
     assert f"Note: the peer ports {first}, {first + 1} are in the range" in capsys.readouterr().out
     assert None not in served(stubs)
 

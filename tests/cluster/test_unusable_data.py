@@ -15,8 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 ADVICE = "The data needs no repair. Install a release that supports log version 9, then restart"
 
 
-def test_start_status_and_repair_name_the_release_for_a_node_of_34a1b20(stubs):
-    """That release reports the data as damaged, and would move it aside if the command asked for it."""
+def test_start_status_and_repair_name_the_release_that_the_data_needs(stubs):
     stop_nodes(stubs, ["node2"])
     mark(stubs, "node2", "too_new")
     with pytest.raises(ClusterError) as start:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import aiohttp
 
-from mufakat_cli.findings import OLDER_REJECTING_LIMITS, findings_of
+from mufakat_cli.findings import findings_of
 from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS
 
 MANUAL = Path(__file__).parents[2] / "docs/reference/limits.md"
@@ -28,22 +28,6 @@ async def test_every_limit_is_reported_everywhere(other, node):
             is_reported = limit["when_full"] != "evicts" and not limit.get("follows")
             assert sum(f"(limit `{name}`)" in each.what for each in found) == is_reported
             limit["used"] = 0
-
-
-async def test_doctor_reports_the_same_for_older_nodes_without_when_full(other):
-    groups = (await other.ask("admin.limits", changes=False))["groups"]
-
-    for group, names in OLDER_REJECTING_LIMITS.items():
-        limits = {name: groups[group][name] | {"used": groups[group][name]["value"]} for name in names}
-        for limit in limits.values():
-            del limit["follows"]
-        responses = {"a": {"groups": {group: limits}}}
-        expected = findings_of({}, {}, [], [], [], responses)
-        for limit in limits.values():
-            del limit["when_full"]
-
-        assert len(names) == len(expected)
-        assert expected == findings_of({}, {}, [], [], [], responses)
 
 
 async def test_automatic_keys_do_not_displace_a_key_of_the_user(other, key):

@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from . import COMMANDS
 
 #: The Makefile sets this variable to "make", a compose file to its `docker compose` command, and a pod to its
-#: `kubectl` command. The name begins with an underscore, because the nodes of older images reject unknown
+#: `kubectl` command. The name begins with an underscore, because nodes reject unknown
 #: variables that begin with MUFAKAT_.
 CALLER_VARIABLE = "_MUFAKAT_CALLER"
 

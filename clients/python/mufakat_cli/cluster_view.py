@@ -131,7 +131,7 @@ class ClusterView(Generic[Node]):
 
     @cached_property
     def refusals(self) -> dict[tuple[str, str], str]:
-        """Why the cluster secret or TLS keeps a node from connecting to a peer, by (node, peer)."""
+        """Why the cluster secret, TLS or an old release keeps a node from connecting to a peer, by (node, peer)."""
         return {
             (id, peer): why
             for id, report in self.reports.items()

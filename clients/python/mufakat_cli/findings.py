@@ -36,12 +36,6 @@ ELECTIONS_SECONDS = 600.0
 LIMIT_SHARE = 0.8
 #: The consequence of a full table, by `when_full` of its limit. Other tables evict in normal operation.
 WHEN_FULL = {"rejects": "At the limit, requests fail.", "forgets": "At the limit, data is removed early."}
-#: The limits that reject requests, for older nodes that do not report `when_full`. Do not add new limits.
-OLDER_REJECTING_LIMITS = {
-    "lock": ("holds_max", "waiters_max", "bytes_max"),
-    "queue": ("queues_max", "bytes_max"),
-    "cache": ("fill_leases_max",),
-}
 #: The limits for the messages of all queues together.
 TOTAL_QUEUE_LIMITS = ("disk_bytes_max", "memory_bytes_max", "bytes_max", "memory_room_bytes")
 #: A queue with at least this many dead letters is reported.
@@ -58,8 +52,6 @@ LIMITED_SECONDS = 600.0
 PROTECTED_SHARES = {"pinned_lines_max": "lines_max", "pinned_bytes_max": "bytes_max"}
 #: From this log version on, the cache's default policy evicts only copies.
 COPIES_LOG_VERSION = 19
-#: The log version of a new group.
-FIRST_LOG_VERSION = 1
 
 #: Pairs of (text, advice). If a node's reason for not being ready contains the text, the advice is shown. The advice
 #: is empty if such a reason already says what to do.
@@ -125,7 +117,7 @@ def findings_of(
     """
     view = view_of(status)
     members, responses = view.replicas, view.reports
-    too_new = dict.fromkeys(group for report in responses.values() for group in report.needed_releases)
+    too_new = dict.fromkeys(group for report in responses.values() for group in report.too_new)
     # A requested partition is reported instead of its symptoms, whose advice would be wrong.
     cut, stopped = view.isolated, view.lost_to_partitions()
     # The same applies to a sick node.
@@ -231,7 +223,7 @@ def _too_old(view: ClusterView[NodeView], groups: Iterable[str]) -> Iterator[Fin
 def _leaders(view: ClusterView[NodeView], skipped: Collection[str]) -> Iterator[Finding]:
     members = [member for member in view.replicas if member.group not in skipped]
     # Skip groups that have a ready node: a node is ready only if a majority is running. Counting the running nodes
-    # could give a false alarm there, because nodes of an older release cannot be queried and appear to be down.
+    # could give a false alarm there, because a node that this program cannot reach appears to be down.
     ready = {member.group for member in members if member.state == "running"}
     for group in dict.fromkeys(member.group for member in members if member.group not in ready):
         hosts = [member for member in members if member.group == group]
@@ -300,21 +292,7 @@ def _nodes_down(view: ClusterView[NodeView], groups: Collection[str]) -> Iterato
                 )
             if _overloaded(responses):
                 advice += " If it shares a host with an overloaded node, it may only be slow."
-            yield Finding(f"{node} {why}.{_if_never_joined(node, responses)}", advice)
-
-
-def _if_never_joined(node: str, responses: Reports) -> str:
-    """Describes the limits of a new group, which keeps its first log version until all members have connected."""
-    for response in responses.values():
-        for known in response.groups.values():
-            # If several voters are down, the version does not tell which of them has never joined.
-            is_only_missing = set(known.voters) - responses.keys() == {node}
-            if known.ready and is_only_missing and known.version == FIRST_LOG_VERSION < known.known:
-                return (
-                    " It has never joined the cluster, and can join only while the other nodes have a majority. "
-                    "Until then, many requests fail with a message about an upgrade, although none is needed."
-                )
-    return ""
+            yield Finding(f"{node} {why}.", advice)
 
 
 def _disconnected_from_leader(responses: Reports) -> Iterator[Finding]:
@@ -348,7 +326,7 @@ def _not_ready(view: ClusterView[NodeView], stopped: Collection[str]) -> Iterato
         # A member without a report of its group has damaged data, which a partition does not explain.
         if member.known and (member.node in view.isolated or member.group in stopped):
             continue
-        if member.node in view.reports and member.group in view.reports[member.node].needed_releases:
+        if member.node in view.reports and member.group in view.reports[member.node].too_new:
             continue
         if view.is_own_verdict(member.node, member.why):
             continue
@@ -456,7 +434,7 @@ def _limits(responses: NodeResponses, queues: Sequence[Mapping[str, Any]]) -> It
         if limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"] and not limit.get("follows")
     }
     for (group, name), limit in high.items():
-        when_full = limit.get("when_full", "rejects" if name in OLDER_REJECTING_LIMITS.get(group, ()) else None)
+        when_full = limit["when_full"]
         if when_full in WHEN_FULL:
             what = f"`{group}` uses {limit['used']} of {limit['value']} (limit `{name}`)."
             other = "raise the limit on the web page" if "default" in limit else "see docs/reference/limits.md"
@@ -608,21 +586,20 @@ def _recent_step_down(view: ClusterView[NodeView], group: str, terms: Collection
 
 
 def _clocks(elections: NodeResponses) -> Iterator[Finding]:
-    """Finds the differences that make no node sick, for example between only two nodes or those of older releases."""
+    """Finds the differences that make no node sick, for example between only two nodes."""
     clocks = sorted((response["now"], node) for node, response in elections.items() if isinstance(response, dict))
     if clocks and clocks[-1][0] - clocks[0][0] > CLOCKS_SECONDS:
         (behind_s, behind), (ahead_s, ahead) = clocks[0], clocks[-1]
         what = f"The clock of {ahead} is {seconds(ahead_s - behind_s)} ahead of the clock of {behind}."
         yield Finding(
             what,
-            "Synchronize both clocks with NTP. With two nodes, or with releases up to 0.2.0, dates follow the "
-            "leader's clock. Schedules, `not_before` and expiry dates can then be early or late.",
+            "Synchronize both clocks with NTP. With two nodes, dates follow the leader's clock. Schedules, "
+            "`not_before` and expiry dates can then be early or late.",
         )
 
 
 def _long_jobs(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
     for queue in queues:
-        # Older releases do not report this field.
         if (running_s := queue.get("oldest_running_s") or 0) >= LONG_JOB_SECONDS:
             name = queue["queue"]
             what = f"A job of the queue `{name}` has been running for {seconds(running_s)}."
@@ -681,7 +658,7 @@ def _full_of_dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Findi
 
 
 def _is_filling_with_dead_letters(queue: Mapping[str, Any]) -> bool:
-    # Older releases do not report this field.
+    # Release 0.4.0 does not report this field.
     return bool(queue.get("dead_fullness", 0) > DEAD_LETTERS_SHARE)
 
 

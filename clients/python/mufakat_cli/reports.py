@@ -1,6 +1,5 @@
-"""Interprets the `/status` of nodes of any release, for the client commands and for the server's launcher."""
+"""Interprets the `/status` of nodes, for the client commands and for the server's launcher."""
 
-import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
@@ -8,11 +7,6 @@ from msgspec import Struct, field, to_builtins
 from msgspec.json import Decoder
 
 from .output import NONE, in_bytes, seconds
-
-#: Releases up to log version 7 have no field `too_new` in `/status`. They report data from a newer release as
-#: damaged, with a reason in `not_ready` that ends with this text.
-_EARLIER_ADVICE = "; start the version that wrote it, or a newer one"
-_EARLIER_VERSION = re.compile(r"version (\d+) of the group's log")
 
 
 class GroupReport(Struct, frozen=True):
@@ -41,7 +35,7 @@ class GroupReport(Struct, frozen=True):
     #: The peers to which the node has a connection.
     connected: tuple[str, ...] = ()
     #: The log version selects the rules for applying Raft entries. `version` is the one that the group uses, and
-    #: `known` is the highest one that this node supports. Each is 0 if the node does not report it.
+    #: `known` is the highest one that this node supports.
     version: int = 0
     known: int = 0
     #: The group identity, if the node knows it.
@@ -88,7 +82,7 @@ class SickReport(Struct, frozen=True):
 
 
 class NodeReport(Struct, frozen=True):
-    """The response of `/status`. Nodes of older releases may omit the fields that have a default."""
+    """The response of `/status`. A node of the previous release omits the fields that are newer."""
 
     id: str
     #: The cluster id, if the node has one.
@@ -107,7 +101,7 @@ class NodeReport(Struct, frozen=True):
     #: Seconds until the certificates for "clients" and "peers" or their CAs expire, and the same for the CAs alone.
     certificates: dict[str, float] = {}
     certificate_authorities: dict[str, float] = {}
-    #: The cause and the fix for each peer to which the cluster secret or TLS prevents a connection.
+    #: The cause and the fix for each peer to which the cluster secret, TLS or a release prevents a connection.
     peer_refusals: dict[str, str] = {}
     #: The recent pauses of the event loop, and their cause if the node is overloaded.
     pauses: dict[str, Any] = {}
@@ -122,11 +116,11 @@ class NodeReport(Struct, frozen=True):
     not_ready: dict[str, str] = {}
     #: The groups whose data the node rejects as damaged, each with a description of the damage.
     refused: dict[str, str] = {}
-    #: By group: the newer release that its data needs. Use the property `needed_releases`, as older nodes omit this.
+    #: By group: the newer release that its data needs.
     too_new: dict[str, str] = {}
     #: host:port of each member of the node's groups, by id, if the address is known.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)
-    #: The nodes of MUFAKAT_CLUSTER and MUFAKAT_ADDED_NODES, and each group's addresses. Empty for older releases.
+    #: The nodes of MUFAKAT_CLUSTER and MUFAKAT_ADDED_NODES, and each group's addresses.
     initial_members: dict[str, str] = {}
     added_nodes: dict[str, str] = {}
     site: dict[str, list[str]] = {}
@@ -150,25 +144,6 @@ class NodeReport(Struct, frozen=True):
     def is_disk_full(self) -> bool:
         return any(why.startswith("the disk is full") for why in self.not_ready.values())
 
-    @property
-    def manages_backups(self) -> bool:
-        """True if the node can record and receive backups. Both came with `initial_members`, in release 0.2.0."""
-        return bool(self.initial_members)
-
-    @property
-    def needed_releases(self) -> dict[str, str]:
-        """The release to install for each group whose data is too new for the node."""
-        found = dict(self.too_new)
-        for group, why in self.not_ready.items():
-            if why.endswith(_EARLIER_ADVICE):
-                version = _EARLIER_VERSION.search(why)
-                found[group] = (
-                    f"a release that supports log version {version[1]}"
-                    if version
-                    else "the release that wrote the data, or a newer one"
-                )
-        return found
-
 
 # Build the decoder at import, because msgspec crashes if several threads first use a type at the same time.
 Decoder(NodeReport)
@@ -191,12 +166,12 @@ def _rank(state: GroupReport) -> tuple[bool, int, int]:
 
 def describe_too_old(reports: Mapping[str, NodeReport], node_ids: Collection[str]) -> tuple[str, str] | None:
     """Returns the problem and the advice if some of `node_ids` run a release that is too old for their data."""
-    nodes = {id: needed for id, each in reports.items() if id in node_ids and (needed := each.needed_releases)}
+    nodes = {id: needed for id, each in reports.items() if id in node_ids and (needed := each.too_new)}
     if not nodes:
         return None
     groups = dict.fromkeys(group for each in nodes.values() for group in each)
     named = ", ".join(f"`{group}`" for group in groups)
-    working = {each.version for each in reports.values() if groups.keys() & each.groups and not each.needed_releases}
+    working = {each.version for each in reports.values() if groups.keys() & each.groups and not each.too_new}
     needs = "; ".join(dict.fromkeys(needed for each in nodes.values() for needed in each.values()))
     runs, its, them = ("runs", "its", "the node") if len(nodes) == 1 else ("run", "their", "these nodes")
     others = f" The other nodes run {releases}." if (releases := ", ".join(sorted(working - {""}))) else ""

@@ -25,7 +25,6 @@ from mufakat_server.services.base.replicated.envelope import fingerprint, propos
 from mufakat_server.services.base.replicated.key_redirects import follow, reserve, resolve
 from mufakat_server.services.base.replicated.key_scopes import OUTDATED, TOKEN_SEPARATOR
 from mufakat_server.services.base.replicated.machine import MachineT
-from mufakat_server.services.base.replicated.versions import SCOPES_SINCE
 
 from .access import outdated_scopes_of, scope_of
 
@@ -158,7 +157,7 @@ class Call(ABC, Generic[MachineT]):
         if key is None or self.token is None or not self.token.is_limited:
             return key
         forms = [resolve(node, each) for each in self._current_keys(self.token)]
-        return self._outdated_key(self.token, node, is_stored) or next(filter(is_stored, forms), forms[0])
+        return self._outdated_key(self.token, is_stored) or next(filter(is_stored, forms), forms[0])
 
     def _current_keys(self, token: Token) -> list[str]:
         """Returns `idempotency_key`, and its form under the second cluster secret if that differs."""
@@ -166,12 +165,11 @@ class Call(ABC, Generic[MachineT]):
         secrets = dict.fromkeys((settings.cluster_secret, *settings.cluster_secrets.values()))
         return list(dict.fromkeys(f"{scope_of(token, each)}{TOKEN_SEPARATOR}{self.given_key}" for each in secrets))
 
-    def _outdated_key(self, token: Token, node: "Replica", is_stored: Callable[[str], bool]) -> str | None:
-        """Returns the key in an outdated scope (`services.base.replicated.key_scopes`), or None. That form is needed
-        in older log versions, and if `is_stored` finds that an earlier attempt has used it."""
+    def _outdated_key(self, token: Token, is_stored: Callable[[str], bool]) -> str | None:
+        """Returns the key in an outdated scope (`services.base.replicated.key_scopes`) if `is_stored` finds that an
+        earlier attempt has used it. Otherwise returns None."""
         outdated = [f"{scope}{TOKEN_SEPARATOR}{self.given_key}" for scope in outdated_scopes_of(token)]
-        unused = outdated[0] if outdated and node.machine.version < SCOPES_SINCE else None
-        return next(filter(is_stored, outdated), unused)
+        return next(filter(is_stored, outdated), None)
 
     def has_known_key(self) -> bool:
         """Returns True if this node has recently applied a command with the request's idempotency key."""
@@ -232,7 +230,7 @@ class Call(ABC, Generic[MachineT]):
             return propose(node, command, key=key, fingerprint=mark, deadline_ms=self.deadline_ms)
 
         # This node has applied the entry that rejects a key, so it never chooses that key again.
-        while outdated := self._outdated_key(token, node, is_stored):
+        while outdated := self._outdated_key(token, is_stored):
             result = await attempt(outdated + suffix)
             if result.get("reason") != OUTDATED:
                 return result

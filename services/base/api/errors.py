@@ -25,7 +25,7 @@ class CycleStep(Struct):
 
 class Cycle(Struct):
     cycle: list[CycleStep]
-    #: The number of steps in the whole cycle. Absent while the cluster still uses its oldest log format.
+    #: The number of steps in the whole cycle. Absent in a response that the oldest release has stored.
     cycle_length: int | UnsetType = UNSET
 
 

@@ -1,6 +1,6 @@
 """Records when the last backup of a group was taken, in the file LAST_BACKUP of the group's folder.
 
-The file only informs operators. A node starts without it, and older releases ignore it. It is stored next to the
+The file only informs operators. A node starts without it. It is stored next to the
 log of the Raft group, so it disappears when the group's data is restored from a backup or moved aside.
 """
 

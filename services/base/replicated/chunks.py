@@ -3,7 +3,7 @@
 A chunk is a msgpack list. Each item has one of these forms:
 
     bytes      a packed record, or the last part of a split record
-    [bytes]    a part of a packed record, which the next item continues (from log version `SPLIT_RECORDS_SINCE` on)
+    [bytes]    a part of a packed record, which the next item continues
 """
 
 from collections.abc import Iterable, Iterator
@@ -11,11 +11,9 @@ from typing import Any
 
 from mufakat_server.common.wire import pack, pack_large, unpack, unpack_large, unpacker
 
-from .versions import SPLIT_RECORDS_SINCE
-
 #: A chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
-#: From the log version `SPLIT_RECORDS_SINCE` on, a larger record is split into parts of this size.
+#: A larger record is split into parts of this size.
 PART_BYTES = 512 << 10
 
 #: Several times as fast as `unpack` for a small record.
@@ -31,17 +29,16 @@ class PackedRecord(bytes):
 Record = list[Any] | PackedRecord
 
 
-def chunks_of(head: list[Any], records: Iterable[Any], version: int) -> Iterator[bytes]:
+def chunks_of(head: list[Any], records: Iterable[Any]) -> Iterator[bytes]:
     """Yields the chunks. The small records in `head` come first, and do not count towards the size of a chunk.
 
     Packing one record at a time gives the exact size of a chunk, and keeps the work per chunk small.
     """
-    may_split = version >= SPLIT_RECORDS_SINCE
     chunk, size = [pack(each) for each in head], 0
     for record in records:
-        packed = record if type(record) is PackedRecord else pack_large(record) if may_split else pack(record)
+        packed = record if type(record) is PackedRecord else pack_large(record)
         start = 0
-        while may_split and len(packed) - start > PART_BYTES:
+        while len(packed) - start > PART_BYTES:
             yield pack([*chunk, [packed[start : start + PART_BYTES]]])
             chunk, size, start = [], 0, start + PART_BYTES
         chunk.append(packed[start:])

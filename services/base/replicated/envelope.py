@@ -21,7 +21,7 @@ from mufakat_server.common.wire import known_unpacker, pack_known, pack_large
 from mufakat_server.raft.errors import NotKnownToAll
 
 from .command import Command, ResultT
-from .versions import BATCH_SINCE, later_defaults, newest, since
+from .versions import later_defaults, newest, since
 
 if TYPE_CHECKING:
     from mufakat_server.raft.capabilities import LeaderReplica
@@ -56,7 +56,7 @@ def propose(
     if newest(type(command)) > version and since(command) > version:
         raise NotKnownToAll()
     data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
-    shares = version >= BATCH_SINCE and node.machine.inner.can_batch(command)
+    shares = node.machine.inner.can_batch(command)
     # Return the coroutine instead of awaiting it, which is faster on this hot path.
     return node.propose(
         data, is_cleanup=is_cleanup, on_undelivered=on_undelivered, shares=shares, deadline_ms=deadline_ms

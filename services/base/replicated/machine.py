@@ -12,7 +12,6 @@ from typing import Any, Generic, NamedTuple, NoReturn, Protocol, cast
 
 from typing_extensions import TypeVar
 
-from mufakat_server.common.wire import pack
 from mufakat_server.raft.errors import StateDropped
 from mufakat_server.raft.events import Topic
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext, PayloadOwner, StateMachine
@@ -36,9 +35,6 @@ from .versions import (
     newest,
 )
 
-#: The first chunk of a backup if the group has log version 0. It records that version. Raft snapshots of such a
-#: group do not have this chunk, because a release of that version must be able to read them.
-VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
 RAISED_TOPIC = Topic[int]("version.raised")
 #: `ReplicatedMachine` applies these commands itself. The state machine of the service never sees them.
@@ -277,7 +273,7 @@ class ReplicatedMachine(StateMachine, Generic[MachineT]):
             head[0] |= {"short_node": self.limits.short_node, "absent": [*map(list, self.limits.absent)]}
         if limits := self.limits.row():
             head.append(limits)
-        return chunks_of([*head, count], chain(stored, self.inner.snapshot(self.version)), self.version)
+        return chunks_of([*head, count], chain(stored, self.inner.snapshot(self.version)))
 
     def drop(self) -> list[object]:
         roots: list[object] = [self.idempotency, self.inner]

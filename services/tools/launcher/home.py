@@ -34,7 +34,7 @@ from mufakat_server.common.settings.parsers import SettingsError, parse_folder
 from mufakat_server.common.settings.placeholders import check_secrets
 from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.raft.storage.files import sync_descriptor
-from mufakat_server.services.server.process_file import probe_any_release
+from mufakat_server.services.server.process_file import probe_lock
 
 from .errors import ClusterError, Conflict, NoCluster, UsageError, as_usage_error
 from .topology import TOPOLOGIES, Node, Topology
@@ -76,7 +76,7 @@ class Cluster:
     """The stored description of a cluster."""
 
     #: A random id that every node reports. The release of log version 0 stored no id or settings. For a
-    #: cluster of that release, the id is empty until a newer release starts a node (`services.compat.pid_files`).
+    #: cluster of that release, the id is empty until a newer release starts a node.
     id: str
     #: Environment variables for all nodes. Settings that are not listed have their defaults.
     settings: Mapping[str, str] = field(default_factory=dict)
@@ -282,7 +282,7 @@ class Home:
         return cluster
 
     def _no_cluster_message(self) -> str:
-        running = [folder.parent for folder in self.data_folders() if probe_any_release(folder).is_held]
+        running = [folder.parent for folder in self.data_folders() if probe_lock(folder).is_held]
         if running:
             named = ", ".join(str(folder.relative_to(self.root)) for folder in running)
             return (

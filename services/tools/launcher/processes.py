@@ -16,12 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mufakat_server.common.system.start_mark import start_mark
-from mufakat_server.services.server.process_file import (
-    INHERITED_VARIABLE,
-    PROCESS_NAME,
-    ProcessFile,
-    probe_any_release,
-)
+from mufakat_server.services.server.process_file import INHERITED_VARIABLE, PROCESS_NAME, ProcessFile, probe_lock
 
 POLL_SECONDS = 0.01
 
@@ -73,7 +68,7 @@ class Process:
         return True
 
     def _holds_lock(self) -> bool:
-        seen = probe_any_release(self.data_dir)
+        seen = probe_lock(self.data_dir)
         # The lock may already belong to a new process. The start time in the lock file shows whose lock it is.
         return seen.is_held and (seen.record is None or seen.record.started == self.started)
 
@@ -98,7 +93,7 @@ def holder(data_dir: Path) -> Process | None:
         OSError: the directory cannot be read.
     """
     until = time.monotonic() + NAME_SECONDS_MAX
-    while (seen := probe_any_release(data_dir)).is_held:
+    while (seen := probe_lock(data_dir)).is_held:
         if seen.record is not None:
             process = Process(seen.record.pid, seen.record.started, data_dir)
             if process.is_alive():

@@ -18,8 +18,7 @@ from .topology import PORT_MAX, REDIS_PORT, Node
 
 #: Sets the Redis port of the first node. 0 disables all Redis ports.
 REDIS_VARIABLE = "MUFAKAT_REDIS_PORT"
-#: Tells a node that its port is in use, because a container cannot see the ports of its host. Nodes of older releases
-#: ignore all variables that begin with MUFAKAT_REDIS_PORT_.
+#: Tells a node that its port is in use, because a container cannot see the ports of its host.
 BUSY_VARIABLE = "MUFAKAT_REDIS_PORT_BUSY"
 
 

@@ -84,10 +84,7 @@ def _compare(source: Source, target: Target, limits: SizeLimits, before: Survey,
 
 def _size_limits(writer: Writer) -> SizeLimits:
     values = writer.parameters(b"mufakat-*")
-    try:
-        return SizeLimits(*(int(values[f"mufakat-{name}-bytes-max"]) for name in ("key", "value", "command")))
-    except KeyError:
-        raise ClusterError("The cache nodes run a release without `RESTORE`. Upgrade them first.") from None
+    return SizeLimits(*(int(values[f"mufakat-{name}-bytes-max"]) for name in ("key", "value", "command")))
 
 
 def _check(found: Survey, capacity: Capacity, options: Options) -> None:

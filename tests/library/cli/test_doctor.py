@@ -17,8 +17,6 @@ from mufakat_cli.site import Site, view_of
 from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.admission.reasons import GROUP_EXISTS, other_disk, reverted
 from mufakat_server.raft.node import blocked_links
-from mufakat_server.raft.state_machine import FIRST_VERSION
-from mufakat_server.services.base.replicated.versions import KNOWN
 from tests.helpers import serving
 from tests.library.cli.node_answers import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
 from tests.library.scripted import ScriptedNode, scripted
@@ -46,7 +44,8 @@ def findings(
     queue = {"queue": "jobs", "dead": dead, "ready": ready, "in_flight": 1, "delayed": 0, "bytes": 300}
     queue["settings"] = {"max_messages": 10, "max_bytes": 1_000, "dead_letter_queue": "failed"}
     queue |= {"dead_elsewhere": dead_elsewhere, "dead_fullness": dead_fullness}
-    limits = {"a": {"groups": {"lock": {"holds_max": {"used": holds, "value": 100}}}}, "b": AWAY}
+    limit = {"used": holds, "value": 100, "when_full": "rejects"}
+    limits = {"a": {"groups": {"lock": {"holds_max": limit}}}, "b": AWAY}
     found = findings_of(answers, elected or {"a": elections()}, [queue], addresses, groups, limits)
     return "\n".join(each.what for each in found)
 
@@ -95,17 +94,6 @@ def test_data_limits_that_do_not_fit_into_memory_are_reported():
     found = findings(a=status(memory=large), b=status(memory=small))
 
     assert found == "b has a memory limit of 256 MiB, but its data limits need 600 MiB."
-
-
-@pytest.mark.parametrize(("version", "is_new"), [(FIRST_VERSION, True), (9, False), (KNOWN, False)])
-def test_a_member_that_has_never_started_is_told_from_one_that_is_down(version, is_new):
-    running = status()
-    running["groups"]["lock"] |= {"ready": True, "version": version, "known": KNOWN}
-
-    found = findings(default=running, c=AWAY)
-
-    assert found.startswith("c does not respond.") and is_new == ("It has never joined the cluster" in found)
-    assert "never joined" not in findings(default=running, b=AWAY, c=AWAY)
 
 
 def test_healthy_cluster_has_no_findings():
@@ -188,7 +176,7 @@ def test_removed_node_that_is_stopped_is_no_problem():
 
 
 def test_one_ready_node_proves_that_its_group_works():
-    """The other nodes may be running an older release without the WebSocket API."""
+    """The other nodes may run behind a firewall."""
     assert "b does not respond.\nc does not respond." == findings(b=AWAY, c=AWAY)
 
 
@@ -262,16 +250,8 @@ def test_cause_is_reported_although_the_group_has_no_leader(why, last_index):
 
 
 TOO_NEW = status(groups={}, too_new={"lock": "a release that supports log version 9"}, not_ready={"lock": "too new"})
-#: The same state, as the release `34a1b20` reports it.
-PROBLEM = "/data/lock: entry 3 begins version 9 of the group's log, and this release knows version 7"
-TOO_NEW_EARLIER = status(
-    groups={},
-    refused={"lock": PROBLEM},
-    not_ready={"lock": f"this node takes no part: {PROBLEM}; start the version that wrote it, or a newer one"},
-)
 
 
-@pytest.mark.parametrize("old", [TOO_NEW, TOO_NEW_EARLIER], ids=["this release", "34a1b20"])
 @pytest.mark.parametrize(
     ("count", "what"),
     [
@@ -281,13 +261,13 @@ TOO_NEW_EARLIER = status(
     ],
     ids=["one", "a majority", "all"],
 )
-def test_nodes_that_are_too_old_get_only_the_advice_to_upgrade(old, count, what):
+def test_nodes_that_are_too_old_get_only_the_advice_to_upgrade(count, what):
     """Advice to remove a member, to recover or to wait for an election would be wrong."""
     leader = status("c")
     leader["groups"]["lock"] |= {"role_name": "leader", "connected": ("b",)}
-    nodes = {"a": old, "b": status("c"), "c": leader if count == 1 else LEADERLESS}
+    nodes = {"a": TOO_NEW, "b": status("c"), "c": leader if count == 1 else LEADERLESS}
 
-    (found,) = findings_of(nodes | dict.fromkeys(NODES[:count], old), {}, [], LOCAL, ["lock"])
+    (found,) = findings_of(nodes | dict.fromkeys(NODES[:count], TOO_NEW), {}, [], LOCAL, ["lock"])
 
     assert found.what == what
     assert found.advice.startswith("The data needs no repair. Install a release that supports log version 9, then ")

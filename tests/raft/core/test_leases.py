@@ -360,14 +360,13 @@ def test_release_gets_its_own_message_only_if_the_follower_needs_it() -> None:
     assert told(12) == ["c"]
 
 
-def test_follower_stops_before_the_first_index_that_an_older_leader_withholds() -> None:
-    """An older release that arrives late changes nothing."""
+def test_a_release_that_arrives_late_changes_nothing() -> None:
     follower = following()
 
-    follower.receive(replace(append("b", 1, sequence=3), release=(5, (3,))))
-    follower.receive(replace(append("b", 1, sequence=2), release=(4, (2,))))
+    follower.receive(replace(append("b", 1, sequence=3), release=(5, ())))
+    follower.receive(replace(append("b", 1, sequence=2), release=(4, ())))
 
-    assert follower.core.leases.released_index == 2
+    assert follower.core.leases.released_index == 5
 
 
 def test_node_waits_for_every_pending_node_except_itself() -> None:

@@ -91,12 +91,6 @@ async def test_two_nodes_with_the_same_settings_log_the_conflict_and_readyz_repo
     assert {HERE, THERE} <= {line["event"] for line in logged}
 
 
-async def test_process_of_an_earlier_release_at_the_nodes_address_is_logged():
-    _, identity = node_a()
-    async with serving(web.Application()) as client:
-        assert await logged_by_looking(at(client.port, identity)) == [THERE]
-
-
 async def test_node_recognizes_itself_over_tls(tmp_path):
     app, identity = node_a()
     tls = Tls(Authority(tmp_path).issue("a"), mutual_name="a")

@@ -13,9 +13,7 @@ from mufakat_server.raft.errors import TooLarge
 from mufakat_server.raft.messaging.limits import (
     COMMAND_BYTES_MAX,
     ENTRY_OVERHEAD_BYTES,
-    HELD_BYTES_MAX,
     MESSAGE_OVERHEAD_BYTES,
-    NUMBER_BYTES,
     check_limits,
 )
 from mufakat_server.raft.messaging.peer_messages import Forward, ForwardReply, PeerMessage
@@ -23,21 +21,18 @@ from mufakat_server.raft.transport.codec import decode_frame, encode_for, take_f
 
 #: The largest number and the longest node id that a message can contain.
 HUGE = (1 << 63) - 1
-#: The longest list of withheld indexes that an older release sends.
-HELD_MAX = 1024
 ID = "n" * 64
 #: The smallest size for which msgpack uses its longest length prefix.
 LONG = 1 << 16
 
 
-def appending(*sizes: int, held: int = 0) -> AppendEntries:
+def appending(*sizes: int) -> AppendEntries:
     entries = tuple(
         Entry(HUGE - len(sizes) + offset, HUGE, HUGE, EntryKind.COMMAND, bytes(size))
         for offset, size in enumerate(sizes, 1)
     )
-    release = (HUGE, tuple(range(HUGE - held, HUGE)))
     return AppendEntries(
-        ID, ID, HUGE, HUGE, HUGE - len(sizes), HUGE, HUGE, entries, (HUGE, HUGE), release, wants_applied=True
+        ID, ID, HUGE, HUGE, HUGE - len(sizes), HUGE, HUGE, entries, (HUGE, HUGE), (HUGE, ()), wants_applied=True
     )
 
 
@@ -57,13 +52,12 @@ def most_bytes(message: PeerMessage) -> int:
         data = tuple(entry.data for entry in message.entries)
     elif isinstance(message, Forward):
         data = message.commands
-    held = len(message.release[1]) if isinstance(message, AppendEntries) else 0
-    return MESSAGE_OVERHEAD_BYTES + NUMBER_BYTES * held + sum(len(each) + ENTRY_OVERHEAD_BYTES for each in data)
+    return MESSAGE_OVERHEAD_BYTES + sum(len(each) + ENTRY_OVERHEAD_BYTES for each in data)
 
 
 @pytest.mark.parametrize(
     "make",
-    [lambda: appending(COMMAND_BYTES_MAX, held=HELD_MAX), lambda: Forward(ID, ID, HUGE, (bytes(COMMAND_BYTES_MAX),))],
+    [lambda: appending(COMMAND_BYTES_MAX), lambda: Forward(ID, ID, HUGE, (bytes(COMMAND_BYTES_MAX),))],
 )
 def test_two_messages_of_the_largest_legal_size_go_in_two_frames(make):
     """Regression: a frame above the limit crashed the process."""
@@ -78,7 +72,6 @@ def test_two_messages_of_the_largest_legal_size_go_in_two_frames(make):
     "make",
     [
         appending,
-        lambda: appending(held=HELD_MAX),
         lambda: appending(*[LONG] * 100),
         lambda: Forward(ID, ID, HUGE, (bytes(LONG),) * 100),
         lambda: ForwardReply(ID, ID, HUGE, HUGE, HUGE, "not_leading"),
@@ -94,7 +87,6 @@ def test_encoded_message_is_no_larger_than_the_limits_assume(make):
 
 def test_inconsistent_limits_are_rejected_at_startup():
     check_limits(CoreConfig(id="a"))
-    assert HELD_MAX * NUMBER_BYTES == HELD_BYTES_MAX
     body = next(setting for setting in SETTINGS if setting.field == "body_bytes_max")
     assert body.maximum + (1 << 20) < COMMAND_BYTES_MAX
 

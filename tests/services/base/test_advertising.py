@@ -1,6 +1,5 @@
 """Tests which addresses and which cluster id a node reports to clients in different places."""
 
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import IPv4Address
@@ -10,11 +9,9 @@ import pytest
 
 from mufakat_server.common import hosts
 from mufakat_server.common.settings.loading import load_settings
-from mufakat_server.common.settings.variable_names import COMPOSE_NAMES, SINGLE_HOST_VARIABLE
 from mufakat_server.raft.admission.shared_cluster_id import share_cluster_id
 from mufakat_server.services.base.api.advertising import internal_site, redis_address_for, site_for
 from mufakat_server.services.protocols.http.client_addresses import AUTHORITY_HEADER, authority_of
-from tests.released.checkout import check_out
 from tests.services.protocols.http.stream.toys import toy_node
 
 INTERNAL = "cache=cache1:8200;queue=queue1:8100"
@@ -150,17 +147,3 @@ def test_unusable_file_gives_no_id(tmp_path, content):
         path.write_bytes(content)
 
     assert share_cluster_id(path, "") == ""
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("release", ["a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026"])
-def test_images_of_releases_accept_the_newer_variables_of_the_compose_files(tmp_path, release):
-    check_out(release, root := tmp_path / "release")
-    (loader,) = (each for each in (root / "common").rglob("*.py") if "def load_settings" in each.read_text())
-    module = ".".join(loader.relative_to(root).with_suffix("").parts)
-    program = f"import os, {module} as m; print(m.__file__, m.load_settings(os.environ).node_id)"
-    environ = dict.fromkeys([*COMPOSE_NAMES.values(), SINGLE_HOST_VARIABLE], "x")
-
-    printed = subprocess.check_output([sys.executable, "-c", program], cwd=root, env=environ, text=True)
-
-    assert printed == f"{loader} node1\n"

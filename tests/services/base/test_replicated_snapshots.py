@@ -10,7 +10,6 @@ import sys
 
 import pytest
 
-from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated import chunks as chunking
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.operations.catalogue import SERVICES
@@ -84,20 +83,14 @@ def test_results_do_not_depend_on_the_hash_seed():
 def test_a_record_of_any_size_is_split_into_small_chunks(size):
     records = [["before"], [os.urandom(size)], [os.urandom(size)], ["after"]]
 
-    chunks = list(chunking.chunks_of([0], records, version=9))
+    chunks = list(chunking.chunks_of([0], records))
 
     assert [0, *records] == list(chunking.records_in(chunks))
     assert max(map(len, chunks)) < chunking.PART_BYTES + chunking.CHUNK_BYTES
 
 
-def test_a_record_stays_whole_while_older_releases_may_read_it():
-    record = [bytes(1 << 20)]
-
-    assert [[pack(record)]] == [unpack(each) for each in chunking.chunks_of([], [record], version=8)]
-
-
 def test_a_record_without_its_last_part_is_an_error():
-    *begun, _ = chunking.chunks_of([], [[bytes(1 << 20)]], version=9)
+    *begun, _ = chunking.chunks_of([], [[bytes(1 << 20)]])
 
     with pytest.raises(ValueError, match="middle of a record"):
         list(chunking.records_in(begun))

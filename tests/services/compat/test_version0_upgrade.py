@@ -5,6 +5,7 @@ The recorded logs in tests/released/data/logs include an upgrade. These are the 
 
 import gc
 
+from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
@@ -23,6 +24,16 @@ class Version0Log(Log):
 
     def end_version0(self) -> None:
         assert self(RaiseVersion(KNOWN)) == {"ok": True, "version": KNOWN}
+
+
+def test_a_backup_that_a_later_release_took_at_version_0_keeps_the_old_rules():
+    """Releases up to 0.4.0 served at version 0. They put the version in front of the state in a backup."""
+    log, restored = Version0Log("queue"), Log("queue").machine
+    log(Enqueue("q", b"1"))
+
+    restored.restore([pack([pack({"version": VERSION_0})]), *log.machine.snapshot()])
+
+    assert (restored.version, [*restored.snapshot()]) == (VERSION_0, [*log.machine.snapshot()])
 
 
 # Queues

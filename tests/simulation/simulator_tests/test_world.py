@@ -81,17 +81,6 @@ def test_node_started_on_a_hung_disk_serves_once_the_disk_resumes() -> None:
         world.until(lambda: node.is_serving, 10, "it serves")
 
 
-def test_node_keeps_the_attribute_names_of_earlier_releases() -> None:
-    with mufakat_world(seed=10, groups=("lock",)) as world:
-        node = world.nodes["n1"]
-        node.kill()
-        assert (node.here, node.lives, node.runs) == (None, 1, False)
-        node.start()
-        assert (node.lives, node.runs, node.serves) == (2, True, False)
-        world.until(lambda: node.serves, 10, "it serves")
-        assert node.here is node.context is not None
-
-
 def test_partition_also_applies_to_clients_and_nodes_created_later() -> None:
     with mufakat_world(seed=10, groups=("lock",)) as world:
         world.cut("n1", "clients")

@@ -160,10 +160,6 @@ class Backend(ABC):
         """Returns False if `data_dir`, from the node's `/status`, shows that it runs on a copy of our files."""
 
     @abstractmethod
-    def reports_cluster_id(self, node: Node) -> bool:
-        """Returns True if the running node reports a cluster id. Nodes of the release of log version 0 do not."""
-
-    @abstractmethod
     def log_tail(self, node: Node, lines: int) -> list[str]:
         """Returns the last lines of the node's log."""
 
@@ -186,8 +182,7 @@ class Backend(ABC):
 
     def _check_identity(self, node: Node, id: str, cluster: str | None, data_dir: str | None) -> None:
         address, ours = join_address(*self.address(node)), self.cluster.id
-        is_ours = cluster == ours or (cluster is None and not self.reports_cluster_id(node))
-        if not is_ours or id != node.id:
+        if cluster != ours or id != node.id:
             raise Conflict(
                 f"{address} is {id or 'a node'} of {of_cluster(cluster)}, not {node.id} of this cluster "
                 f"({ours or 'without an id'}). Stop it, or move this cluster: {self.moving_advice()}."

@@ -334,11 +334,6 @@ class DockerBackend(Backend):
         # All containers use the same data path, so `data_dir` cannot reveal that a node belongs to another cluster.
         return True
 
-    def reports_cluster_id(self, node: Node) -> bool:
-        container = self._containers().get(node.id)
-        environ = container["Config"]["Env"] or () if container else ()
-        return any(each.startswith(f"{ID_VARIABLE}=") for each in environ)
-
     def kill(self, node: Node) -> None:
         call_docker("kill", self._container_id(node))
 
@@ -348,7 +343,7 @@ class DockerBackend(Backend):
     def audit_tail(self, node: Node, lines: int) -> list[str]:
         if self.process_of(node).state != "running":
             return ["(the audit log of a container can be read only while it runs and is not frozen)"]
-        # Ignore missing files. Older releases write no audit log, and the rotated log (`.1`) may not exist yet.
+        # Ignore missing files. The rotated log (`.1`) may not exist yet.
         script = f'cd "$MUFAKAT_DATA_DIR" && cat {AUDIT_NAME}.1 {AUDIT_NAME} 2> /dev/null | tail -n {lines}'
         return call_docker("exec", self._container_id(node), "sh", "-c", script).splitlines()
 

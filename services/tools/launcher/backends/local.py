@@ -13,15 +13,14 @@ from collections.abc import Generator, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from mufakat_server.common.hosts import LOOPBACK
-from mufakat_server.common.settings.config import AUDIT_SUFFIX, PEER_PORT_OFFSET
+from mufakat_server.common.settings.config import AUDIT_SUFFIX
 from mufakat_server.common.settings.variable_names import COMPOSE_NAMES, SINGLE_HOST_VARIABLE, VARIABLE_PREFIX
 from mufakat_server.common.system.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse, StorageError
 from mufakat_server.raft.storage.incarnation import GROUP_ID_NAME
 from mufakat_server.raft.storage.reading import read_directory
-from mufakat_server.services.compat import pid_files
 from mufakat_server.services.server.last_run import SIGNAL_CODE_BASE, Run, save_run
-from mufakat_server.services.server.process_file import ProcessFile, probe_any_release, reserve, runs_version0
+from mufakat_server.services.server.process_file import probe_lock, reserve
 
 from ..errors import ClusterError, Conflict, format_os_error
 from ..home import Cluster, Home
@@ -99,8 +98,7 @@ class LocalBackend(Backend):
             REDIS_VARIABLE: str(redis_port(self.cluster, node)),
             **redis_environ(self.cluster, node, LOOPBACK),
             **({"MUFAKAT_JOIN": "true"} if self._joins(node) else {}),
-            # Pass the offset only if it is not the default, because older releases do not know this setting.
-            **({PEER_OFFSET_VARIABLE: str(peer_offset)} if peer_offset != PEER_PORT_OFFSET else {}),
+            PEER_OFFSET_VARIABLE: str(peer_offset),
         }
 
     def _joins(self, node: Node) -> bool:
@@ -141,7 +139,7 @@ class LocalBackend(Backend):
         try:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             # Lock the data directory now. The node inherits the lock, and keeps it even if this command is killed.
-            with contextlib.closing(_reserved(self.data_dir(node))) as lock:
+            with contextlib.closing(reserve(self.data_dir(node))) as lock:
                 ensure_stop_script(self._home)
                 environ = self.node_environ(node)
                 spawn(self._command, environ=environ, folder=folder, log_path=self.log_path(node), lock=lock)
@@ -159,7 +157,7 @@ class LocalBackend(Backend):
         if node not in self.topology.nodes and not node.data_dir:
             return NodeProcess(None, "elsewhere")
         try:
-            seen = probe_any_release(self.data_dir(node))
+            seen = probe_lock(self.data_dir(node))
         except OSError as error:
             return NodeProcess(None, "unknown", format_os_error(error))
         if seen.is_held:
@@ -174,18 +172,14 @@ class LocalBackend(Backend):
         with contextlib.suppress(OSError):
             # A node that was started by hand has its log elsewhere.
             log = [] if node.data_dir else self.log_tail(node, SEARCHED_LINES)
-        return process_exit(self.data_dir(node), probe_any_release(self.data_dir(node)), log)
+        return process_exit(self.data_dir(node), probe_lock(self.data_dir(node)), log)
 
     def member_address(self, node: Node) -> str:
         return f"{LOOPBACK}:{node.client_port}"
 
     def is_own(self, node: Node, data_dir: str) -> bool:
         # A node started from a copy of the home has our cluster id and ports. Only `data_dir` tells it from ours.
-        is_here = node not in self.topology.nodes or data_dir == os.path.abspath(self.data_dir(node))
-        return is_here or not self.reports_cluster_id(node)
-
-    def reports_cluster_id(self, node: Node) -> bool:
-        return not runs_version0(self.data_dir(node))
+        return node not in self.topology.nodes or data_dir == os.path.abspath(self.data_dir(node))
 
     def stop(self, *nodes: Node) -> set[str]:
         processes = {node.id: process for node in nodes if (process := self._holder(node)) is not None}
@@ -278,8 +272,8 @@ class LocalBackend(Backend):
         data_dir = self.data_dir(node)
         # Do nothing if the write fails or the node was restarted meanwhile. `status` then shows its real state.
         with contextlib.suppress(OSError, DataDirectoryInUse):
-            if (seen := probe_any_release(data_dir)).is_left_behind:
-                with contextlib.closing(_reserved(data_dir)) as lock:
+            if (seen := probe_lock(data_dir)).is_left_behind:
+                with contextlib.closing(reserve(data_dir)) as lock:
                     lock.leave(seen.started)
 
     def log_tail(self, node: Node, lines: int) -> list[str]:
@@ -312,13 +306,6 @@ def _end(processes: Mapping[str, Process]) -> set[str]:
 def _note_killed(process: Process, reason: str) -> None:
     """Records why the process was killed. A process that gets SIGKILL cannot record the reason itself."""
     save_run(process.data_dir, Run(started=process.started).ended(SIGNAL_CODE_BASE + signal.SIGKILL, reason))
-
-
-def _reserved(data_dir: Path) -> ProcessFile:
-    """Locks a stopped node's data directory for its next process. Deletes the pid file of an old release."""
-    lock = reserve(data_dir)
-    pid_files.forget(data_dir)
-    return lock
 
 
 def _addresses(nodes: Iterable[Node]) -> str:

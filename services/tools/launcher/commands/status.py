@@ -100,7 +100,7 @@ def _remarks(backend: Backend, view: LocalView) -> list[str]:
     remarks = [*view.describe_refusals(), *view.describe_sick()]
     for member in view.nodes:
         reasons = member.reasons() if member.process.is_running or member.report else {}
-        too_new = member.report.needed_releases if member.report else {}
+        too_new = member.report.too_new if member.report else {}
         reasons = {group: why for group, why in reasons.items() if group not in too_new}
         reasons = {group: why for group, why in reasons.items() if not view.is_own_verdict(member.id, why)}
         remarks += [f"{member.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]

@@ -25,7 +25,7 @@ from ..inspection.waiting import wait_for_shutdown, wait_ready
 from ..journals import begin_wipe, check_finished, end_wipe, is_wiping, remove_journal, restores_into
 from ..printing import echo
 from ..redis_ports import redis_port, with_free_redis_ports
-from ..settings import PEER_OFFSET_VARIABLE, TOKENS_VARIABLE, settle
+from ..settings import PEER_OFFSET_VARIABLE, settle
 from ..topology import TOPOLOGIES, choose_peer_port_offset
 
 
@@ -73,9 +73,6 @@ class LauncherContext:
         """Returns the backend for the mode of the cluster's current or last run."""
         record = cluster.record
         assert record is not None
-        if not cluster.id and (tokens := self.environ.get(TOKENS_VARIABLE)):
-            # The release of log version 0 saved no settings. Its nodes took the auth tokens from the environment.
-            cluster = replace(cluster, settings={TOKENS_VARIABLE: tokens, **cluster.settings})
         if record.mode == "local":
             return LocalBackend(self.home, cluster, environ=self.environ, command=self.serve_command)
         engine = self.detect()

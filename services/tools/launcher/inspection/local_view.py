@@ -10,7 +10,7 @@ from pathlib import Path
 from mufakat_cli.cluster_view import ClusterView, NodeView
 from mufakat_cli.reports import GroupReport, NodeReport, latest_reports
 from mufakat_server.common.settings.parsers import parse_address
-from mufakat_server.services.server.process_file import probe_any_release
+from mufakat_server.services.server.process_file import probe_lock
 
 from ..access import LOOPBACK_HOSTS
 from ..backends.backend import Backend, NodeProcess
@@ -100,7 +100,7 @@ def _located(node: Node, report: NodeReport | str) -> Node:
     if isinstance(report, str) or node.host not in LOOPBACK_HOSTS or not report.data_dir:
         return node
     try:
-        seen = probe_any_release(Path(report.data_dir))
+        seen = probe_lock(Path(report.data_dir))
     except OSError:
         return node
     if not seen.is_held or seen.record is None or seen.record.pid != report.pid:

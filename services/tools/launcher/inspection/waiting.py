@@ -26,7 +26,7 @@ Reasons = dict[str, dict[str, str]]
 #: A wait for starting nodes fails after this long without progress.
 STUCK_SECONDS_MAX = 90.0
 
-#: The same for a node that copies its data. Older releases report no progress while they receive a snapshot.
+#: The same for a node that copies its data. Some steps of a large copy report no progress.
 COPY_STUCK_SECONDS_MAX = 600.0
 
 #: Timeout for an election, in commands that need a leader.
@@ -255,7 +255,7 @@ def _unready(
     if all(each.report for each in asked) and (too_old := view.too_old(waiting)):
         raise ClusterError(too_old)
     reports = {each.id: each.report for each in asked if each.report}
-    damaged = {id: each.refused for id, each in reports.items() if each.refused and not each.needed_releases}
+    damaged = {id: each.refused for id, each in reports.items() if each.refused and not each.too_new}
     # Before reporting damage, give the healthy nodes time to become ready, because a repair needs them.
     if damaged.keys() & waiting and (waiting.keys() <= damaged.keys() or waited > ELECTION_SECONDS_MAX):
         raise ClusterError(_describe_damage(damaged))

@@ -1,7 +1,7 @@
 """Writes and reads backups of several groups in one file.
 
 An *archive* is a ZIP file without compression. It has one member `GROUP.backup` per group, in the format of
-`raft.storage.backup`. So `unzip` gives files in the format of older releases. The index of a ZIP file is at its end,
+`raft.storage.backup`. So `unzip` gives a valid backup of each group. The index of a ZIP file is at its end,
 so an archive can be written to a pipe, and a truncated archive is invalid.
 """
 

@@ -33,7 +33,7 @@ from ..errors import ClusterError, UsageError, reason
 from ..inspection.waiting import find_during_election
 from ..node_client import NodeClient
 from ..printing import ProgressLine, showing
-from ..resolver import SURVEY_SECONDS, Reached, known_groups, reach, remote_of, survey
+from ..resolver import SURVEY_SECONDS, known_groups, reach, remote_of, survey
 from .backup_archive import write_archive
 from .backup_files import check_target, write_backup, write_verified
 from .backup_folder import incomplete_path
@@ -103,11 +103,6 @@ class _Source:
     sender: NodeClient
     #: The nodes that are told when the backup is stored. If empty, the sender counts the download as a backup.
     to_tell: Sequence[NodeClient] = ()
-
-    @classmethod
-    def of(cls, sender: Reached, members: Iterable[Reached]) -> "_Source":
-        to_tell = [each.client for each in members if each.report.manages_backups]
-        return cls(sender.client, to_tell if sender.client in to_tell else ())
 
     def download(self, group: str) -> Generator[bytes, None, None]:
         return _download(self.sender, group, is_recorded=not self.to_tell)
@@ -182,7 +177,7 @@ def _remote_sources(remote: Sequence[NodeClient], groups: Sequence[str], group: 
             unless = "" if name in known_groups(nodes) else f" If the cluster has none, add `--without {name}`."
             raise _GroupFailed(name, f"no node of `{name}` responds. Add one to `--node`.{unless}")
         # A node that is not ready waits for an election, or explains the problem.
-        return _Source.of((hosts or nodes)[0], hosts)
+        return _Source((hosts or nodes)[0].client, [each.client for each in hosts])
 
     return find
 
@@ -200,8 +195,8 @@ def _ready_member(backend: Backend, group: str) -> _Source:
         errors = [f"{each.id} {each.status}" for each in view.members(group) if isinstance(each.status, str)]
         why = f" ({'; '.join(errors)})" if errors else ""
         raise _GroupFailed(group, f"no node of the group {group!r} is ready{why}. `mufakat status` shows why.")
-    members = [Reached(backend.client(each.node), each.report) for each in ready if each.report]
-    return _Source.of(members[0], members)
+    members = [backend.client(each.node) for each in ready]
+    return _Source(members[0], members)
 
 
 def _download(sender: NodeClient, group: str, *, is_recorded: bool) -> Generator[bytes, None, None]:

@@ -14,7 +14,7 @@ from functools import partial
 
 from mufakat_cli.cluster_view import ClusterView
 from mufakat_cli.reports import NodeReport
-from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE, REPLACE_SINCE
+from mufakat_server.services.base.replicated.versions import REPLACE_SINCE
 from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 
 from ..backends.backend import Backend
@@ -58,7 +58,7 @@ def repair_node(context: LauncherContext, node_id: str, address: str = "") -> No
         report = client.fetch_status()
         if isinstance(report, str):
             raise ClusterError(f"Nothing was changed: {node_id} {report}. Repeat the command.")
-        if report.needed_releases:
+        if report.too_new:
             raise ClusterError(f"Nothing was changed. {cluster_view_of(backend).too_old([node_id])}".strip())
         if report.refused:
             _replace_groups(Reached(client, report), partial(_local_helper, backend, node_id))
@@ -74,9 +74,7 @@ def repair_node(context: LauncherContext, node_id: str, address: str = "") -> No
 
 
 def _finish_with_payloads(client: NodeClient, report: NodeReport, *, has_repaired: bool) -> None:
-    queue = report.groups.get(QUEUE_GROUP)
-    has_payloads = queue is not None and queue.known >= PAYLOAD_FILES_SINCE
-    restored = repair_payloads(client.ask, report.id) if has_payloads else 0
+    restored = repair_payloads(client.ask, report.id) if QUEUE_GROUP in report.groups else 0
     if not has_repaired and not restored:
         raise ClusterError(f"Nothing is damaged on {report.id}: all of its data is usable.")
 
@@ -87,7 +85,7 @@ def _repair_remote(remote: Sequence[NodeClient], node_id: str) -> None:
     if node_id not in nodes:
         raise ClusterError(f"Nothing was changed: {node_id} does not respond. These do: {', '.join(nodes)}.")
     node = nodes.pop(node_id)
-    if needed := node.report.needed_releases:
+    if needed := node.report.too_new:
         raise ClusterError(f"Nothing was changed. The data is not damaged; install {next(iter(needed.values()))}.")
     if node.report.refused:
         _replace_groups(node, partial(_remote_helper, nodes, node_id))

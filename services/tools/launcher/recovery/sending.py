@@ -160,8 +160,6 @@ def _undo(stranded: Sequence[tuple[str, Reached]]) -> str:
 
 
 def _initial_members(nodes: Sequence[Reached], group: str) -> list[Reached]:
-    if old := [each.report.id for each in nodes if not each.report.manages_backups]:
-        raise Conflict(f"{old[0]} runs a release that cannot receive a backup. Restore with `--data-dir`.")
     if group not in known_groups(nodes):
         raise Conflict(f"No known node hosts `{group}`. Add its nodes to `--node`, or choose another `--group`.")
     hosts = {each.report.id: each for each in nodes if group in each.report.hosted}
