@@ -4,20 +4,21 @@ The expected state consists of the release's own API responses (`store.py`). Rem
 cached copies, and the bytes counted for a message may differ.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from mufakat_server.raft.storage.reading import read_directory
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.simulation.world import World, open_world
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import load_backup, write_group
 from tests.released import NEWEST, since
-from tests.released.data.opening import ROOT, asked, opened, redis_replies, unpacked, versions
+from tests.released.data.opening import ROOT, asked, opened, redis_replies, running, unpacked, versions
 from tests.released.data.store import GROUPS, HOUR, NODES, TURNS, VARIANTS, picture
 from tests.tiers import long_unless
 
@@ -83,36 +84,58 @@ def check_redis(world: World, recorded: list[tuple[str, Any]]) -> None:
         assert (pytest.approx(then, abs=SLACK_S) if command.startswith("TTL ") else then) == now, command
 
 
-def check_whole(folder: Path, state: dict[str, Any]) -> None:
+def check_changes(world: World) -> None:
+    """Changes each group through one node, and reads the changes through the other."""
+    assert asked(world, "/lock/acquire", {"key": "changed", "client_id": "me"})["ok"]
+    assert asked(world, "/cache/put", {"key": "changed", "val": 1, "ttl": HOUR})["ok"]
+    # Releases before the floor have neither this setting nor a list of queues.
+    assert asked(world, "/queue/config", {"queue": "changed", "concurrency": 1})["ok"]
+    assert asked(world, "/queue/push", {"queue": "changed", "payload": 2})["ok"]
+
+    assert asked(world, "/lock/status", key="changed", node="n1")["held"]
+    assert asked(world, "/cache/read", key="changed", node="n1")["value"]["value"] == 1
+    assert asked(world, "/queue/deq", {"queues": ["absent", "changed"]}, node="n1")["payload"] == 2
+
+
+def check_whole(folder: Path, state: dict[str, Any], nodes: Sequence[str]) -> None:
     """Archives from before `b5d9ecf4` have no wall clock time and no Redis replies. Only those after `f60284f9` have
     exceptions."""
-    world = opened(folder, state.get("wall_us"))
-    with open_world(world):
-        world.until(lambda: versions(world) == {KNOWN}, 10, "all groups go by the rules of today")
+    world, version = opened(folder, state.get("wall_us")), KNOWN if nodes == NODES else FLOOR
+    with running(world, nodes):
+        world.until(lambda: versions(world) == {version}, 10, "all groups have reached their version")
         check_redis(world, state.get("redis", []))
         for queue, exceptions in state.get("exceptions", {}).items():
             assert list(differences(exceptions, asked(world, "/queue/exceptions", queue=queue))) == []
         now = picture(lambda path, **query: asked(world, path, **query))
         then = {name: state[name] for name in now}
-        apply_new_defaults(then)
+        if version > FLOOR:
+            apply_new_defaults(then)
         again = [(answer, asked(world, path, body, key)) for path, body, key, answer in state["keyed"]]
 
         assert list(differences(then, now)) == []
         assert [set(each) for each in now.values()] == [set(each) for each in then.values()]
         assert all(answer.pop("replayed") for _, answer in again)
         assert [each for then, now in again for each in differences(then, now)] == []
+        check_changes(world)
         assert world.failures == []
 
 
-def test_current_nodes_find_all_stored_data(stored: Folder) -> None:
+with_and_without_n3 = pytest.mark.parametrize(
+    "nodes", [NODES, pytest.param(NODES[:2], marks=pytest.mark.long)], ids=["all", "majority"]
+)
+
+
+@with_and_without_n3
+def test_current_nodes_find_and_change_all_stored_data(stored: Folder, nodes: Sequence[str]) -> None:
     folder, state = stored
 
-    check_whole(folder, state)
+    check_whole(folder, state, nodes)
 
 
 @pytest.mark.long
-@pytest.mark.nightly_except("*-snapshot")
-def test_restored_backup_contains_all_stored_data(stored: Folder) -> None:
+@pytest.mark.nightly_except("*-snapshot-*")
+@with_and_without_n3
+def test_restored_backup_contains_all_stored_data(stored: Folder, nodes: Sequence[str]) -> None:
     folder, state = stored
     restored = folder / "restored"
     for node in NODES:
@@ -121,7 +144,7 @@ def test_restored_backup_contains_all_stored_data(stored: Folder) -> None:
         directories = [restored / node / group for node in NODES]
         write_group(load_backup(folder / f"{group}.backup"), *directories, voters=NODES)
 
-    check_whole(restored, state)
+    check_whole(restored, state, nodes)
 
 
 def test_lock_waiters_are_still_in_the_wait_list(stored: Folder) -> None:
