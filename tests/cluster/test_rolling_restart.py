@@ -4,7 +4,6 @@ import pytest
 
 from tests.chaos.upgrade.__main__ import campaign
 from tests.chaos.upgrade.checker import AGAIN, MESSAGE, OVERLAPS, Checker
-from tests.chaos.upgrade.senders import IN_PROCESS
 from tests.released import NEWEST
 
 
@@ -13,9 +12,9 @@ from tests.released import NEWEST
 @pytest.mark.parametrize("release", ["", NEWEST], ids=lambda release: release or "no upgrade")
 def test_rolling_restart_does_not_affect_clients(tmp_path, release):
     """`make chaos-upgrade` runs longer, and adds Celery, taskiq and `mufakat queue run`."""
-    judge = campaign(tmp_path, seed=1, rounds=1, queues=IN_PROCESS, release=release)
+    is_good, report = campaign(tmp_path, seed=1, rounds=1, has_commands=False, release=release)
 
-    assert judge.is_good, judge.report()
+    assert is_good, report
 
 
 def test_checker_detects_a_job_that_starts_twice():

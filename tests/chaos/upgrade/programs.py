@@ -17,8 +17,8 @@ import mufakat
 import mufakat.sync
 from tests.chaos.upgrade.checker import CHANGE, ERRORS, MISSED, OVERLAPS, VALUE, Checker
 from tests.chaos.upgrade.jobs import noted
-from tests.cluster.tools import ROOT
 
+ROOT = Path(__file__).parents[3]
 #: The commands are installed next to the Python interpreter.
 BIN = Path(sys.executable).parent
 
