@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ..core.types import NodeId
 from ..runtime.alarm import LATE_MS
-from .figures import WINDOW_SECONDS, Figures, Level, Series
+from .figures import REMEMBERED_MS, WINDOW_SECONDS, Figures, Level, Series
 
 #: The interval of the timer whose lateness shows the pauses. A CPU limit stops a process for less than 100 ms.
 TICK_MS = 20
@@ -37,7 +37,7 @@ class Examination:
         self._cpu_ms = round(1000 * processor.used_s())
         #: The processor time and the waiting time at the start of each second.
         self._totals_ms = deque([(self._cpu_ms, processor.waited_ms())], maxlen=WINDOW_SECONDS + 1)
-        self._paused_ms = self._seconds = 0
+        self._paused_ms = self._seconds = self._saturated_until_ms = 0
         self._lates_ms = deque([0], maxlen=LATE_TICKS)
         self._pauses, self._usage = Series(), Series()
         self._disk, self._backlog = Series(), Series(ROUND_TRIP_QUANTILE)
@@ -50,7 +50,7 @@ class Examination:
         return max(now_ms - self._ticked_ms - TICK_MS, *self._lates_ms)
 
     def on_tick(self, now_ms: int, writes_ms: Iterable[int], backlog_bytes: int) -> None:
-        """Records a tick, the writes since the last one, and the unsent bytes of the least busy link."""
+        """Records a tick, the writes since the last one, and the unsent bytes of the busiest link."""
         late_ms, cpu_ms = now_ms - self._ticked_ms - TICK_MS, round(1000 * self._processor.used_s())
         self._lates_ms.append(max(0, late_ms))
         if late_ms > LATE_MS:
@@ -88,13 +88,16 @@ class Examination:
         self._usage.add(1000 * (self._cpu_ms - self._totals_ms[-1][0]) // elapsed_ms)
         self._totals_ms.append((self._cpu_ms, self._processor.waited_ms()))
         self._second_ms, self._paused_ms, self._seconds = now_ms, 0, self._seconds + 1
+        backlog = self._backlog.end_second() or Level()
+        if backlog.usual:
+            self._saturated_until_ms = now_ms + REMEMBERED_MS
         self.figures = Figures(
             disk=self._disk.end_second(),
             pauses=self._pauses.end_second(),
             cpu_ms=(self._usage.end_second() or Level()).usual,
             cpu_available_ms=self._available_ms(),
             round_trips={peer: level for peer, each in self._round_trips.items() if (level := each.end_second())},
-            is_saturated=(self._backlog.end_second() or Level()).worst > 0,
+            is_saturated=backlog.worst > 0 or now_ms < self._saturated_until_ms,
         )
 
     def _available_ms(self) -> int | None:

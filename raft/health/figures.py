@@ -13,6 +13,8 @@ from ..core.types import NodeId
 WINDOW_SECONDS, RECURRING_SECONDS = 6, 3
 #: A link or a node counts as unsteady if it has at least this many more losses than the others.
 RECURRING_LOSSES = 2
+#: A loss of a connection, or a recurring backlog, is reported for this long. Both tend to return.
+REMEMBERED_MS = 150_000
 #: The quantile that selects the lower one of two middle samples.
 LOW_MEDIAN = 0.499
 
@@ -44,7 +46,7 @@ class Figures(Struct, frozen=True, array_like=True):
     cpu_ms: int = 0
     cpu_available_ms: int | None = None
     round_trips: dict[NodeId, Level] = {}
-    #: True if the node sends more than its links carry. Its round trips then show its load.
+    #: True if the node has recently sent more than one of its links carries. Round trips then show the load.
     is_saturated: bool = False
     #: The peers whose connections keep breaking.
     unsteady: tuple[NodeId, ...] = ()

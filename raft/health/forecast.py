@@ -8,7 +8,7 @@ from math import inf
 from operator import attrgetter
 
 from ..core.types import Configuration, NodeId
-from .figures import RECURRING_LOSSES, Figures, Level, link_losses
+from .figures import Figures, Level, link_losses
 from .verdict import HEADROOM, majority_delay_ms
 
 #: A member is not worse off if its latency rises by at most this factor, plus the resolution of the measurements.
@@ -31,14 +31,19 @@ class Forecast:
         """Returns the candidate that reaches the most members, and among those the fastest."""
 
         def rank(leader: NodeId) -> tuple[int, float]:
-            return len(self._cut_off(leader, self._sick)), sum(self._latencies_ms(leader, _median).values())
+            return len(self._unsteady(leader)), sum(self._latencies_ms(leader, _median).values())
 
         return min(candidates, key=rank)
 
     def is_harmless(self, successor: NodeId) -> bool:
-        """Returns True if the figures show that no member would be worse off under `successor`."""
+        """Returns True if the group is calm, and no member would be worse off under `successor`."""
+        others = self._figures.keys() - {self._sick}
+        is_saturated = any(each.is_saturated for each in self._figures.values())
+        is_calm = not is_saturated and not any(self._unsteady(name) & others for name in others)
+        # If the sick node has no steady link at all, it alone is unstable.
+        reachable = others - self._unsteady(self._sick) or others
         after_ms, before_ms = (self._latencies_ms(each, _median) for each in (successor, self._sick))
-        return not self._cut_off(successor, self._sick) and not _is_slower(after_ms, before_ms)
+        return is_calm and successor in reachable and not _is_slower(after_ms, before_ms)
 
     def worst_latencies_ms(self) -> Latencies:
         """Returns the latencies under the sick node in its worst second."""
@@ -53,9 +58,9 @@ class Forecast:
         processor time, that is enough. Otherwise the delays of busy event loops are ignored, and the sick node must
         still be faster if all its links were as slow as its link to `leader`.
         """
-        if leader not in self._figures or self._cut_off(self._sick, leader):
+        if leader not in self._figures or self._cut_off(self._sick):
             return False
-        if self._cut_off(leader, self._sick, missed_seconds_max):
+        if self._cut_off(leader, missed_seconds_max):
             return True
         own, other = self._figures[self._sick], self._figures[leader]
         is_paused = other.pauses is not None and other.pauses.usual > 0
@@ -65,18 +70,14 @@ class Forecast:
         loaded_ms = self._latencies_ms(self._sick, _median, own.round_trips[leader].median)
         return _is_slower(after_ms, before_ms) and _is_slower(after_ms, loaded_ms)
 
-    def _cut_off(self, leader: NodeId, rival: NodeId, missed_seconds_max: int = 0) -> list[NodeId]:
-        """Returns the members whose link to `leader` is down, or breaks more often than that to `rival`."""
+    def _cut_off(self, leader: NodeId, missed_seconds_max: int = 0) -> set[NodeId]:
+        """Returns the members whose link to `leader` is down, or was down in the last seconds."""
+        links = {name: each.round_trips.get(leader) for name, each in self._figures.items() if name != leader}
+        return {name for name, link in links.items() if link is None or link.missed_seconds > missed_seconds_max}
 
-        def is_cut_off(name: NodeId) -> bool:
-            link = self._figures[name].round_trips.get(leader)
-            # The rival has no link to itself, so its best link is the standard.
-            others = self._figures.keys() - {rival} if name == rival else (rival,)
-            losses_min = min(link_losses(self._figures, name, each) for each in others)
-            is_unsteady = link_losses(self._figures, name, leader) >= losses_min + RECURRING_LOSSES
-            return link is None or link.missed_seconds > missed_seconds_max or is_unsteady
-
-        return [name for name in self._figures if name != leader and is_cut_off(name)]
+    def _unsteady(self, leader: NodeId) -> set[NodeId]:
+        """Also returns the members that have lost `leader` in the last minutes, because a link may be flapping."""
+        return self._cut_off(leader) | {name for name in self._figures if link_losses(self._figures, name, leader)}
 
     def _latencies_ms(self, leader: NodeId, delay: Callable[[Level], int], link_ms_min: int = 0) -> Latencies:
         """Returns the latencies under `leader`. Omits the sick node, because its clients leave it."""

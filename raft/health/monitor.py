@@ -19,7 +19,7 @@ from ..events import CLOSED_TOPIC, CONFIGURATION_TOPIC, CURRENT_TOPIC, PAUSED_TO
 from ..node.node import RaftNode
 from ..transport.peers import Peers
 from .examination import TICK_MS, Examination, Processor
-from .figures import WINDOW_SECONDS, Figures, Report
+from .figures import REMEMBERED_MS, WINDOW_SECONDS, Figures, Report
 from .sickness import Sickness
 from .succession import FAILED_MS, Succession
 from .verdict import STUCK_MS, Group, Verdict, symptoms
@@ -29,6 +29,8 @@ from .wall_clock import WRONG_MS, WallClock
 QUIET_REPORT_MS, REPORT_MS, VERDICT_MS = 2_000, 50, 250
 #: A peer's figures, and its request for an examination, count for this long.
 FRESH_MS = 1_500
+#: A backlog for a peer that has been silent for this long shows that the peer has stopped, and not the load.
+SILENT_MS = 1_000
 #: If an examination finds no sick node, the delay that it has seen is normal for this long.
 NORMAL_MS = 60_000
 #: Pauses of this total length between two quiet reports start an examination.
@@ -36,7 +38,7 @@ PAUSED_MS_MAX = 400
 #: An older unfinished write starts one too, so that the figures of the peers arrive before the disk counts as stuck.
 WRITE_AGE_MS_MAX = STUCK_MS // 6
 #: A peer is unsteady while it was lost this many times within this time.
-LOSSES_WITHIN_MS = {2: 10_000, 4: 150_000}
+LOSSES_WITHIN_MS = {2: 10_000, 4: REMEMBERED_MS}
 #: A node remembers at most this many losses of a peer.
 LOSSES_MAX = 32
 #: Losses within this time are one event, because two nodes have several connections.
@@ -63,7 +65,7 @@ class _Peer:
         return any(len(losses) >= count and now_ms - losses[-count] < ms for count, ms in LOSSES_WITHIN_MS.items())
 
     def recent_losses(self, now_ms: int) -> int:
-        return sum([now_ms - each < max(LOSSES_WITHIN_MS.values()) for each in self.losses_ms])
+        return sum([now_ms - each < REMEMBERED_MS for each in self.losses_ms])
 
 
 class Monitor:
@@ -171,8 +173,9 @@ class Monitor:
     def _on_tick(self, examination: Examination) -> None:
         if self._replicas[0].closed is not None:
             return
-        now_ms = self._now_ms()
-        backlog_bytes = min((each.unsent_bytes for each in self._links.links.values() if each.connected), default=0)
+        now_ms, links = self._now_ms(), self._links.links
+        running = {name for name, peer in self._peers.items() if now_ms - peer.heard_ms < SILENT_MS}
+        backlog_bytes = max((links[name].unsent_bytes for name in running & links.keys()), default=0)
         examination.on_tick(self._replicas[0].now_ms(), self._take_writes_ms(), backlog_bytes)
         if now_ms >= self._verdict_due_ms:
             self._judge(now_ms)
@@ -265,7 +268,8 @@ class Monitor:
         groups = self._groups()
         found = [each for group in groups for each in symptoms(group, figures, self._margin_ms)]
         found = self._without_those_of_the_load(found, now_ms)
-        causes = sorted({each.cause for each in found if each.node == self._id})
+        # A leader writes in parallel with its followers, so a slow disk delays commits equally in either role.
+        causes = sorted({each.cause for each in found if each.node == self._id} - {"slow_disk"})
         found += [each for each in self._clock.symptoms(self._id) if each.node in (self._id, *self._transits_ms)]
         self._verdict.update(found, groups, now_ms)
         self._succession.review(causes, figures, now_ms)

@@ -2,11 +2,11 @@
 
 the symptom stays with this node    the verdict was right
 the symptom ends                    the load may have caused it, so this node reports the cause as `doubted`
-a member is worse off than before   this node reports a `correction`: another successor, or else itself
+a member is worse off than before   this node asks for the leadership back, with a `correction`
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from mufakat_server.common.telemetry.logs import get_logger
 
@@ -41,17 +41,15 @@ class _Experiment:
     before_ms: Latencies
     #: The last time at which no member was worse off.
     harmless_ms: int
-    #: The leaders that have done harm.
-    failed: set[NodeId] = field(default_factory=set)
 
 
 class Succession:
-    """In all methods, `causes` are this node's current symptoms, and `figures` has the reachable nodes."""
+    """In all methods, `causes` are this node's current reasons for a transfer. `figures` has the reachable nodes."""
 
     def __init__(self, replicas: Sequence[RaftNode], verdict: Verdict) -> None:
         self._replicas, self._verdict = replicas, verdict
         self._id = replicas[0].id
-        #: By group: the node that should replace a harmful leader.
+        #: By group: this node's id, while the leadership should return.
         self.corrections: dict[str, NodeId] = {}
         self._experiments: dict[str, _Experiment] = {}
         #: The time of the last transfer, and its causes until the symptom has stayed.
@@ -68,7 +66,8 @@ class Succession:
     def leave(self, causes: Collection[Cause], figures: Mapping[NodeId, Figures], now_ms: int) -> None:
         """Transfers each group that this node leads, if a healthy majority exists and no member would be worse off.
         A stuck leader serves nobody, so any successor is better."""
-        is_stuck, healthy = "stuck_disk" in causes, self._healthy(figures)
+        is_stuck = "stuck_disk" in causes
+        healthy = {name for name, each in figures.items() if each.is_serving} - self._verdict.avoided
         for replica in self._replicas:
             group = replica.group
             candidates = [each for each in replica.leadership.responsive_successors() if each in healthy]
@@ -104,22 +103,15 @@ class Succession:
     ) -> None:
         leader, forecast = replica.leader, Forecast(self._id, replica.configuration, figures)
         missed_seconds_max = 0 if now_ms - self._transferred_ms < WATCHED_MS else RECURRING_SECONDS
-        if leader not in (NO_NODE, self._id, experiment.successor, *experiment.failed):
+        if leader not in (NO_NODE, self._id, experiment.successor):
             # An operator or an election has chosen this leader.
             del self._experiments[replica.group]
         elif replica.leads or not forecast.does_harm(leader, experiment.before_ms, missed_seconds_max):
             experiment.harmless_ms = now_ms
         elif now_ms - experiment.harmless_ms >= HARM_MS:
-            experiment.failed.add(leader)
-            untried = self._healthy(figures) - experiment.failed
-            others = [each for each in replica.configuration.voters if each in untried and forecast.is_harmless(each)]
-            experiment.successor = self.corrections[replica.group] = forecast.best(others or [self._id])
-            if experiment.successor == self._id:
-                # This node stays the leader, so the doubt could only hide its verdict.
-                self._kept_until_ms[replica.group], self._doubted = now_ms + FAILED_MS, ()
-
-    def _healthy(self, figures: Mapping[NodeId, Figures]) -> set[NodeId]:
-        return {name for name, each in figures.items() if each.is_serving} - self._verdict.avoided
+            self.corrections[replica.group] = self._id
+            # This node stays the leader, so the doubt could only hide its verdict.
+            self._kept_until_ms[replica.group], self._doubted = now_ms + FAILED_MS, ()
 
     def _transfer(self, replica: RaftNode, to: NodeId, now_ms: int) -> bool:
         if now_ms < self._retry_ms.get(replica.group, 0) or not replica.leadership.maybe_start(to):

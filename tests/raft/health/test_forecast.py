@@ -15,22 +15,34 @@ def forecast(nodes="abc", heard=None, **options):
     return Forecast("a", Configuration(voters=tuple(nodes)), {name: figures[name] for name in heard or nodes})
 
 
-def lost(peers, times=2):
-    return {"losses": dict.fromkeys(peers, times)}
+def lost(peers):
+    return {"losses": dict.fromkeys(peers, 1)}
+
+
+def sick(**figures):
+    return {**SLOW_DISK, **figures}
 
 
 SUCCESSORS = {
     "equal links": ({}, "bc"),
     "link between followers is down": ({"links": {"bc": None}}, ""),
     "link between followers was down": ({"links": {"bc": BROKEN}}, ""),
-    "link between followers keeps breaking": ({"b": lost("c"), "c": lost("b")}, ""),
-    "link between followers has broken once": ({"b": lost("c", 1), "c": lost("b", 1)}, "bc"),
-    "the whole network was down": ({"a": {**SLOW_DISK, **lost("bc")}, "b": lost("ac"), "c": lost("ab")}, "bc"),
-    "one follower has crashed earlier": ({"b": lost("c")}, "bc"),
-    "one follower was isolated earlier": ({"a": {**SLOW_DISK, **lost("c")}, "b": lost("c"), "c": lost("ab")}, "b"),
+    "link between followers has broken once": ({"b": lost("c"), "c": lost("b")}, ""),
+    "five nodes with one broken link": ({"nodes": "abcde", "links": {"bc": None}}, ""),
+    "the whole network was down": ({"a": sick(**lost("bc")), "b": lost("ac"), "c": lost("ab")}, ""),
+    "the leader is saturated": ({"a": sick(is_saturated=True)}, ""),
+    "a follower is saturated": ({"c": {"is_saturated": True}}, ""),
+    "one follower has crashed earlier": ({"a": sick(**lost("c")), "b": lost("c")}, "bc"),
+    "one follower has just stopped": (
+        {"nodes": "abcde", "heard": "abcd", "links": {f"{each}e": BROKEN for each in "abcd"}, "b": lost("e")},
+        "bcd",
+    ),
+    "only the leader's links are down": ({"links": {"ab": BROKEN, "ac": BROKEN}}, "bc"),
+    "only the leader's links have broken": ({"a": sick(**lost("bc")), "b": lost("a"), "c": lost("a")}, "bc"),
+    "one link of the leader was down": ({"links": {"ab": BROKEN}}, "c"),
+    "one link of the leader has broken once": ({"a": sick(**lost("c")), "c": lost("a")}, "b"),
     "slow link between followers": ({"slow_links": ["bc"]}, ""),
     "the leader's links are slow too": ({"slow_links": ["ab", "ac", "bc"]}, "bc"),
-    "five nodes with one broken link": ({"nodes": "abcde", "links": {"bc": None}}, "de"),
     "a node that the leader does not reach": ({"nodes": "abcde", "heard": "abcd", "links": {"be": None}}, "bcd"),
     "one follower is far away": ({"nodes": "abcde", "slow_links": ["ae", "be", "ce", "de"]}, "bcd"),
 }
@@ -53,7 +65,7 @@ def starved(available_ms):
     """b gets a fifth of a processor, and a could get `available_ms`."""
     links = dict.fromkeys(("ab", "bc"), Level(0, 150, 150))
     paused = {"pauses": steady(600), "cpu_available_ms": 200}
-    return {"links": links, "a": {**SLOW_DISK, "cpu_available_ms": available_ms}, "b": paused}
+    return {"links": links, "a": sick(cpu_available_ms=available_ms), "b": paused}
 
 
 HARMS = {

@@ -19,13 +19,13 @@ def test_a_leadership_that_returns_stays_for_ten_minutes(avoided):
         id="a", group="lock", configuration=members, leadership=leadership, leader="b", leads=False
     )
     succession = Succession([replica], verdict)
-    succession.leave(["slow_disk"], figures_of(), 0)
+    succession.leave(["slow_network"], figures_of(), 0)
     verdict.avoided = frozenset(avoided)
 
     succession.review([], figures_of(slow_links=["bc"]), HARM_MS)
 
     assert succession.corrections == {"lock": "a"}
-    succession.leave(["slow_disk"], figures_of(), HARM_MS + FAILED_MS - 1)
+    succession.leave(["slow_network"], figures_of(), HARM_MS + FAILED_MS - 1)
     assert transfers == ["b"]
-    succession.leave(["slow_disk"], figures_of(), HARM_MS + FAILED_MS)
+    succession.leave(["slow_network"], figures_of(), HARM_MS + FAILED_MS)
     assert transfers == ["b", "b"]

@@ -3,7 +3,7 @@
 import pytest
 
 from mufakat_server.raft.health.examination import TICK_MS, Examination, Processor
-from mufakat_server.raft.health.figures import Figures, Level, Series
+from mufakat_server.raft.health.figures import REMEMBERED_MS, WINDOW_SECONDS, Figures, Level, Series
 from mufakat_server.raft.health.sickness import Sickness
 from mufakat_server.raft.health.verdict import HOLD_MS, RELAPSE_MS, STUCK_HOLD_MS, Group, Verdict, symptoms
 from tests.raft.health.figures import BROKEN, figures_of, steady
@@ -141,6 +141,16 @@ def test_a_node_that_waits_for_its_processor_could_get_only_a_share_of_it(waited
         examination.on_tick(TICK_MS * tick, [], 0)
 
     assert examination.figures.cpu_available_ms == available_ms
+
+
+@pytest.mark.parametrize(("backlog_s", "saturated_s"), [(0, 0), (1, WINDOW_SECONDS), (3, 5 + REMEMBERED_MS // 1000)])
+def test_only_a_recurring_backlog_is_remembered_for_minutes(backlog_s, saturated_s):
+    examination, reported = Examination(MARGIN_MS, 0, Processor(lambda: 0, lambda: None, lambda: None)), []
+    for second in range(1, 200):
+        examination.on_tick(1000 * second, [], backlog_bytes=second <= backlog_s)
+        reported.append(examination.figures.is_saturated)
+
+    assert reported == [True] * saturated_s + [False] * (199 - saturated_s)
 
 
 def test_a_second_without_samples_is_no_evidence():

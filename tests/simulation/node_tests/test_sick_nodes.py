@@ -4,6 +4,7 @@ import asyncio
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
+from itertools import product
 
 import aiohttp
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.simulation.fixtures.http_requests import ask
 from tests.simulation.fixtures.redis_world import NODES, SETTINGS, connect
+from tests.simulation.health.run import TRANSFER
 
 pytestmark = pytest.mark.long
 
@@ -18,8 +20,8 @@ WITHIN_S, NORMAL_MS = 10, 10
 
 
 @contextmanager
-def cluster(leader, group="cache", **settings):
-    with mufakat_world(seed=5, groups=(group,), settings={**SETTINGS, **settings}) as world:
+def cluster(leader, group="cache", nodes=3, **settings):
+    with mufakat_world(seed=5, nodes=nodes, groups=(group,), settings={**SETTINGS, **settings}) as world:
         world.sleep(1)
         post(world, "n2", "/admin/transfer_leader", group=group, to=leader)
         yield world
@@ -67,7 +69,7 @@ def causes(world, judge="n3"):
 
 
 def links(world, name):
-    host, others = world.nodes[name].host, [world.nodes[each].host for each in NODES if each != name]
+    host, others = world.nodes[name].host, [world.nodes[each].host for each in world.nodes if each != name]
     return [world.network.link(*pair) for other in others for pair in ((host, other), (other, host))]
 
 
@@ -113,8 +115,9 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("leader", ["n1", "n2"])
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize(
+    ("fault", "leader"), [each for each in product(FAULTS, NODES[:2]) if each != (slow_disk, "n1")]
+)
 def test_a_sick_node_loses_its_leadership_its_lease_and_its_sentinel_clients(fault, leader):
     with cluster(leader) as world:
         took_ms = keep_writing(world)
@@ -127,6 +130,19 @@ def test_a_sick_node_loses_its_leadership_its_lease_and_its_sentinel_clients(fau
         assert [causes(world, judge) for judge in NODES] == [{"n1": FAULTS[fault]}] * 3
         assert world.leader("cache").name != "n1"
         assert not world.nodes["n1"].context.nodes["cache"].may_serve_locally()
+        assert max(took_ms) < NORMAL_MS
+        assert [world.run(master(world.nodes[name])) for name in ("n2", "n3")] == [b"n3", b"n2"]
+
+
+def test_a_leader_with_a_slow_disk_stays_and_delays_no_write():
+    with cluster("n1") as world:
+        took_ms = keep_writing(world)
+
+        slow_disk(world)
+        world.sleep(WITHIN_S)
+
+        assert [causes(world, judge) for judge in NODES] == [{"n1": "slow_disk"}] * 3
+        assert world.leader("cache").name == "n1"
         assert max(took_ms) < NORMAL_MS
         assert [world.run(master(world.nodes[name])) for name in ("n2", "n3")] == [b"n3", b"n2"]
 
@@ -147,10 +163,84 @@ def test_a_sick_leader_stays_if_its_followers_cannot_reach_each_other():
     with cluster("n1") as world:
         keep_writing(world)
         world.cut("n2", "n3")
-        slow_disk(world)
+        throttled(world)
         world.sleep(WITHIN_S)
 
-        assert (world.leader("cache").name, causes(world, "n1")) == ("n1", {"n1": "slow_disk"})
+        assert causes(world, "n1") == {"n1": "slow_processor"}
+        assert [each.context.nodes["cache"].leader for each in world.nodes.values()] == ["n1"] * 3
+
+
+@pytest.mark.parametrize(("fault", "stays"), [(distant, True), (hung_disk, False)])
+def test_after_a_lost_connection_between_followers_only_a_stuck_leader_hands_over(fault, stays):
+    with cluster("n1") as world:
+        keep_writing(world)
+        world.cut("n2", "n3")
+        world.sleep(4)
+        world.mend()
+        world.sleep(WITHIN_S)
+
+        fault(world)
+        world.sleep(WITHIN_S)
+
+        assert causes(world) == {"n1": FAULTS[fault]}
+        assert (world.leader("cache").name == "n1") == stays
+
+
+@pytest.mark.parametrize("how", ["stop", "kill", "freeze"])
+def test_a_stopped_member_does_not_keep_a_sick_leader_in_place(how):
+    with cluster("n1", nodes=5) as world:
+        keep_writing(world)
+        distant(world)
+        world.sleep(1.5)
+
+        getattr(world.nodes["n5"], how)()
+
+        world.until(lambda: world.leader("cache") not in (None, world.nodes["n1"]), WITHIN_S, "n1 has stepped down")
+        assert world.cover[f"log: {TRANSFER}"] == 1
+
+
+def test_the_backlog_for_a_frozen_member_is_no_saturation():
+    with cluster("n1", "queue", nodes=5) as world:
+        world.nodes["n5"].freeze()
+        for _ in range(10):
+            post(world, "n1", "/queue/push", queue="q", payload="x" * 100_000)
+
+        distant(world)
+
+        world.until(lambda: world.leader("queue") not in (None, world.nodes["n1"]), WITHIN_S, "n1 has stepped down")
+        assert world.cover[f"log: {TRANSFER}"] == 1
+
+
+def test_a_leader_that_alone_is_unstable_hands_over():
+    with cluster("n2", "lock") as world:
+        for _ in range(2):
+            for each in tuple(world.nodes["n1"].host.sockets):
+                if each.peer is not None:
+                    each.reset_by_network()
+            world.sleep(3)
+
+        # A loss during its leadership would have caused an election.
+        post(world, "n1", "/admin/transfer_leader", group="lock", to="n1")
+        world.sleep(1)
+
+        assert (causes(world), world.cover[f"log: {TRANSFER}"]) == ({"n1": "unstable_connection"}, 1)
+        assert world.leader("lock").name != "n1"
+
+
+@pytest.mark.parametrize("entry", ["n1", "n2"])
+def test_the_leader_stays_if_the_load_fills_all_links(entry):
+    async def write(key):
+        while True:
+            await request(world.url(entry) + "/cache/put", {"key": key, "val": "x" * 16_000})
+
+    with cluster("n1") as world:
+        for link in (*links(world, "n1"), *links(world, "n2")):
+            link.bytes_per_s = 200_000
+        for key in "abcdefgh":
+            world.new_client().start(write(key), "write")
+        world.sleep(2 * WITHIN_S)
+
+        assert (world.leader("cache").name, world.cover[f"log: {TRANSFER}"]) == ("n1", 0)
 
 
 def test_the_leadership_returns_if_the_successor_loses_a_member():

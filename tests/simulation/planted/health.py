@@ -6,7 +6,7 @@ BUGS = (
     Bug(
         "successor_cuts_off_a_member",
         "raft.health.forecast:Forecast.is_harmless",
-        "not self._cut_off(successor, self._sick) and not _is_slower(after_ms, before_ms)",
+        "is_calm and successor in reachable and not _is_slower(after_ms, before_ms)",
         "True",
         group=HEALTH,
         symptom="a sick leader hands over to a node that cannot reach the third one",
