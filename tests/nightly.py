@@ -67,8 +67,7 @@ PARTS: dict[str, Sequence[Command]] = {
     "cache-seeds": [module("tests.simulation --transactions --seed 2 --seeds 499")],
     "mixed-seeds": [module("tests.simulation --mixed --seed 2 --seeds 499")],
     "space-seeds": [module("tests.simulation --space --seed 3 --seeds 240")],
-    # About 1.5 % of the seeds show a documented limit of the verdicts, and any change of the code selects others.
-    "health-seeds": [module("tests.simulation --health --seed 3 --seeds 250 --harms-max 7")],
+    "health-seeds": [module("tests.simulation --health --seed 3 --seeds 250")],
     "admission": [make("sim-admission")],
     "bugs": [make("sim-selftest"), make("sim-shell-selftest")],
     "history": [make("check-history"), make("check-history-selftest")],

@@ -19,6 +19,7 @@ from tests.simulation.harness.run import Skipped, run_seed
 from tests.simulation.harness.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
 from tests.simulation.harness.shrink import shrink
 from tests.simulation.health import run as health
+from tests.simulation.health.known_harms import KNOWN_HARMS
 from tests.simulation.health.plan import draw_plan
 from tests.simulation.planted import CORE, load_bugs
 from tests.simulation.space import run as space
@@ -34,7 +35,6 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--payloads", action="store_true", help="keep most payloads of the queue on disk, and damage their files")
     add("--space", action="store_true", help="fill small disks while nodes stop and return, and empty them again")
     add("--health", action="store_true", help="compare runs with and without the verdicts of sickness")
-    add("--harms-max", type=int, default=0, help="with --health: pass although this many seeds show a harm")
     add("--seed", type=int, help="the first seed; with --selftest, the stored seeds are then not used")
     add("--seeds", type=int, help="the number of seeds; with --selftest, the maximum for one bug")
     add("--workers", type=int, default=0, help="the number of processes; default: one for each CPU")
@@ -56,8 +56,6 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
         parser.error(f"{chosen[0]} cannot be combined with {chosen[1]}")
     if arguments.group and chosen and not arguments.selftest:
         parser.error(f"--group cannot be combined with {chosen[0]}")
-    if arguments.harms_max and not arguments.health:
-        parser.error("--harms-max needs --health")
     if arguments.trace and not arguments.core:
         parser.error("--trace needs --core")
     is_partial = arguments.shrink or arguments.without_faults or arguments.without_clients
@@ -94,7 +92,7 @@ def main() -> int:
     if arguments.space:
         return report(space.run_seed, common=space.SITUATIONS, seeds_per_process=1)
     if arguments.health:
-        return report(health.run_seed, common=health.SITUATIONS, harms_max=arguments.harms_max)
+        return report(health.run_seed, common=health.SITUATIONS, known_harms=KNOWN_HARMS)
     skipped = Skipped(arguments.without_faults, arguments.without_clients)
     common = [f"fault: {kind}" for kind in FAULT_WEIGHTS]
     rare = (*FAULTS, *SITUATIONS, *OBSERVATIONS, *LARGE_COMMITS)

@@ -3,7 +3,7 @@
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from multiprocessing import get_context
@@ -50,12 +50,17 @@ def report_campaign(
     on_failure: Callable[[Outcome], None],
     seeds_per_process: int | None = None,
     majority: tuple[str, str] | None = None,
-    harms_max: int = 0,
+    known_harms: Mapping[int, str] | None = None,
 ) -> int:
     """Runs the seeds, prints a summary, and returns the exit code. `majority` names two coverage counters. The first
-    must be more than half of their sum. Up to `harms_max` harms are reported, but leave the exit code at 0."""
-    began, cover = time.monotonic(), Counter[str]()
-    count = failed = harms = events = digest = cpu_seconds = 0
+    must be more than half of their sum.
+
+    `known_harms` has a cause by seed. Such a seed may show a harm, but no other failure. If it passes, the summary
+    says so. That is no failure, because any change of the code shifts the timing, and can hide a cause that remains.
+    """
+    began, cover, known_harms = time.monotonic(), Counter[str](), known_harms or {}
+    notes = []
+    count = failed = events = digest = cpu_seconds = 0
     shown = began
     with get_context("fork").Pool(workers or cores(), maxtasksperchild=seeds_per_process) as pool:
         for outcome, seconds in pool.imap_unordered(partial(_timed, run_seed), seeds):
@@ -65,9 +70,12 @@ def report_campaign(
             if time.monotonic() >= shown + PROGRESS_SECONDS:
                 shown = time.monotonic()
                 print(f"  {count} of {len(seeds)} seeds after {shown - began:.0f} s", flush=True)
-            if outcome.failure:
+            if (cause := known_harms.get(outcome.seed)) and (outcome.is_harm or not outcome.failure):
+                result = outcome.failure or "it did not occur; remove the seed from the list if the cause is fixed"
+                notes.append(f"seed {outcome.seed} has a known harm: {result}. {cause}")
+            elif outcome.failure:
                 on_failure(outcome)
-                failed, harms = failed + 1, harms + outcome.is_harm
+                failed += 1
                 if failed == FAILURES_MAX:
                     break
     if coverage:
@@ -77,8 +85,8 @@ def report_campaign(
         f"{count} seeds from {seeds.start}: {failed} failed; {events} events, digest {digest:08x}; "
         f"{time.monotonic() - began:.0f} s, {cpu_seconds:.1f} s of CPU time"
     )
-    if harms_max:
-        print(f"{harms} of the failures are harms of a verdict; {harms_max} are allowed")
+    for note in notes:
+        print(note)
     wanted = {*(common if count >= SEEDS_FOR_COMMON else ()), *(rare if count >= SEEDS_FOR_RARE else ())}
     missing = sorted(name for name in wanted if not cover[name])
     if missing:
@@ -88,7 +96,7 @@ def report_campaign(
         most, rest = (cover[name] for name in majority)
         is_minority = most <= rest and count >= SEEDS_FOR_COMMON
         print(f"{majority[0]}: {most} of {most + rest}, {most / max(1, most + rest):.0%}" + ", too few" * is_minority)
-    return 1 if failed > min(harms, harms_max) or missing or is_minority else 0
+    return 1 if failed or missing or is_minority else 0
 
 
 def _timed(run_seed: Callable[[int], Outcome], seed: int) -> tuple[Outcome, float]:

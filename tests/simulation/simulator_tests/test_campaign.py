@@ -120,7 +120,7 @@ def test_core_seed_does_not_depend_on_the_python_hash_seed():
     "arguments",
     [
         "--bug no_noop", "--trace", "--core --shrink", "--seeds 0", "--transactions --core", "--mixed --core",
-        "--payloads --mixed", "--group cache --core", "--space --shrink", "--harms-max 1",
+        "--payloads --mixed", "--group cache --core", "--space --shrink",
     ],
 )  # fmt: skip
 def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
