@@ -406,6 +406,28 @@ def at_their_rate() -> Group:
     return group
 
 
+def urgent_batch(start: int) -> EnqueueBatch:
+    """Has a message of the highest priority for 1,000 groups of `limited`, in the reverse order of their turns."""
+    more = tuple((f"group-{start + number}", "", False, b"") for number in reversed(range(BATCH_MAX)))
+    return EnqueueBatch((("q", b"1", 9, 0, 0),) * BATCH_MAX, more)
+
+
+def restore_the_order() -> Ready:
+    group = limited()
+    for start in (0, BATCH_MAX):
+        group.apply(urgent_batch(start))
+    return Ready(group, (Configure("q", group_concurrency=1),))
+
+
+def take_behind_dead_letters() -> Ready:
+    group = failing(nothing)
+    for message_id, receipt in deliver(group):
+        group.apply(Reject(message_id, receipt))
+    group.apply(Configure("q", dead_letter_queue=""))
+    group.apply(batch(0, queue="failed"))
+    return Ready(group, (DequeueFromSet("failed", max=BATCH_MAX),))
+
+
 def many_queues() -> Group:
     group = Group(QueueMachine)
     for start in range(0, MANY, BATCH_MAX):
@@ -444,6 +466,9 @@ CASES = (
         (Configure,),
         lambda: Ready(at_their_rate(), (Configure("q", group_per_second=0.02),)),
     ),
+    Case("take from a prefix behind 5,000 dead letters", (DequeueFromSet,), take_behind_dead_letters),
+    Case("put urgent messages into 1,000 groups", (EnqueueBatch,), lambda: Ready(limited(), (urgent_batch(0),))),
+    Case("restore the order of 2,000 groups", (Configure,), restore_the_order),
     Case("pause a group", (ConfigureGroup,), lambda: Ready(limited(), (ConfigureGroup("q", "g", paused=True),))),
     Case("2,500 groups open at the same time", (), lambda: Ready(at_their_rate(), after_ms=2 * MINUTE_MS)),
     Case("take a message where 5,000 are too old", (Dequeue,), take_where_all_are_too_old),

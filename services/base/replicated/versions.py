@@ -164,6 +164,17 @@ MIXED_SLOTS_SINCE = 20
 REPORTS_SINCE = 20
 
 # Version 21. Queue: `until_started` of `Enqueue`, `EnqueueBatch`, `AckThen` and `Schedule`.
+#: Queue: a message group whose concurrency is not 1 has no order. Only its running jobs take places, its retries take
+#: its turn, and priorities apply within it.
+UNORDERED_GROUPS_SINCE = 21
+#: Queue: an `Extend` also moves the deadline of a cancelled message.
+CANCELLED_EXTEND_SINCE = 21
+#: Queue: a prefix skips each forwarded dead letter, whatever the settings are.
+DEAD_MARK_SINCE = 21
+#: Queue: the buckets of message groups count towards their queue, and end with their rate.
+OWN_BUCKETS_SINCE = 21
+#: Queue: a snapshot has the log version, because reads depend on it.
+STORED_VERSION_SINCE = 21
 
 
 class UnknownCommand(ValueError):

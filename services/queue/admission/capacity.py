@@ -12,7 +12,6 @@ which names the client may see.
 from collections.abc import Collection, Iterable, Mapping
 from itertools import chain
 from math import inf
-from operator import attrgetter
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
@@ -182,7 +181,7 @@ class Capacity:
             # The reserve can put the usage above the limit. A command that adds nothing must still succeed then.
             if added <= 0 or used + added <= limit[name] or self._is_redundant(name):
                 continue
-            if not self._fits_reserve(wanted, used, added, limit[name]):
+            if not self._fits_reserve(wanted, used, added, name):
                 return self._total_error(name)
         return None
 
@@ -190,16 +189,17 @@ class Capacity:
         """Returns True if the limit follows another one. The error must name that one, which the user can raise."""
         return self._limits.followed(name, self._store.version) is not None
 
-    def _fits_reserve(self, wanted: Wanted, used: int, added: int, limit: int) -> bool:
-        """Returns True if the reserve above `limit` has room, and all queues that grow are nearly empty."""
-        store, has_failures = self._store, False
+    def _fits_reserve(self, wanted: Wanted, used: int, added: int, limit_name: str) -> bool:
+        """Returns True if the reserve above a limit has room, and all queues that grow are nearly empty."""
+        store, limit, has_failures = self._store, self._limit[limit_name], False
         nearly_empty_bytes, own_bytes = min(limit // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES), 0
         for name, (count, size) in wanted.items():
             queue = store.queues.get(name)
             if queue is not None and count * MESSAGE_OVERHEAD_BYTES + size > 0:
-                if queue.bytes - queue.dead_bytes > nearly_empty_bytes:
+                rate_bytes = queue.rate_bytes(store.version) if limit_name == "memory_bytes_max" else 0
+                if queue.bytes - queue.dead_bytes + rate_bytes > nearly_empty_bytes:
                     return False
-                own_bytes += queue.bytes
+                own_bytes += queue.bytes + rate_bytes
                 has_failures |= dead_letters.sizes_of(store, queue)[0] > nearly_empty_bytes
         reserve = min(max(limit // RESERVE_DIVISOR, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
         if has_failures and store.version >= DEAD_KEPT_SINCE:
@@ -223,6 +223,12 @@ class Capacity:
             return quota(
                 f"this queue would exceed its limit of {queue.settings.max_messages} messages (dead letters do not "
                 "count); consume or purge messages, or raise `max_messages` with /queue/config"
+            )
+        if rate_bytes := queue.rate_bytes(self._store.version):
+            return quota(
+                f"this queue would exceed its limit of {queue.settings.max_bytes} bytes, of which the rates and "
+                f"holds of its message groups take {rate_bytes}; retry later, consume or purge messages, or "
+                "raise `max_bytes` or `group_per_second` with /queue/config"
             )
         return quota(
             f"this queue would exceed its limit of {queue.settings.max_bytes} bytes (each message counts as its "
@@ -271,11 +277,16 @@ def exceeded_total(result: CommandResult) -> str | None:
 def largest_queue(store: QueueStore, limit: str) -> str | None:
     """Returns the queue that uses most of a limit for all messages, or None. Visits all queues.
 
-    A queue does not count its memory, so the number of its messages stands for that.
+    A queue does not count its memory, so the overhead of its messages and its rates stand for that.
     """
-    size = len if limit.startswith("memory") else attrgetter("bytes")
+
+    def size(queue: Queue) -> int:
+        if limit.startswith("memory"):
+            return len(queue) * MESSAGE_OVERHEAD_BYTES + queue.rate_bytes(store.version)
+        return queue.bytes
+
     queue = max(store.queues.values(), key=size, default=None)
-    return queue.name if queue else None
+    return queue.name if queue is not None and size(queue) else None
 
 
 def report_disk(context: ApplyContext, command: ReportDisk) -> CommandResult:

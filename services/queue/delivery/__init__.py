@@ -1,4 +1,4 @@
-"""Decides which message is delivered next, and when.
+"""Decides which message is delivered next, and when. `DESIGN.md` follows one dequeue through the modules.
 
 Other code uses `dispatcher`, `dequeuing`, `moving`, `queue_sets`, `records` and `views`. The rest is private.
 """

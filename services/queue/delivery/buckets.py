@@ -96,6 +96,10 @@ class BucketTimers:
     def of(self, queue: str) -> Iterable[Bucket]:
         return self._by_queue.get(queue, ())
 
+    def starting_at(self, queue: str, due_ms: int, group: str) -> Iterable[Bucket]:
+        own = self._by_queue.get(queue)
+        return () if own is None else own.after(Bucket(due_ms, queue, group, used=-1))
+
     def add(self, bucket: Bucket) -> None:
         if bucket.queue not in self._by_queue:
             self._by_queue[bucket.queue] = SortedSet()

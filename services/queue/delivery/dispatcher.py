@@ -11,14 +11,20 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import (
+    DEAD_MARK_SINCE,
+    OWN_BUCKETS_SINCE,
+    UNORDERED_GROUPS_SINCE,
+)
 
 from ..replicated.events import READY_TOPIC
 from ..replicated.limits import SQS_IN_FLIGHT_DEFAULT
 from ..replicated.messages import IN_FLIGHT, READY, Message
 from ..replicated.state import Queue, QueueSettings
+from ..storage.message_table import MessageTable
 from .buckets import UNLIMITED, BucketTimers
 from .group_turns import GroupTurns, groups_of
-from .lanes import Found
+from .lanes import Found, Lanes
 from .limiter import QUEUE, Limiter, allowance_of, bucket_of, limit_of
 from .queue_sets import QueueSet, Source, StoredLists
 from .scopes import GroupException
@@ -27,6 +33,8 @@ from .turns import Turns
 
 #: A delivery of a message group under limits uses this much of `expiry_budget`. So one entry has 500 of them.
 LIMITED_GROUP_COST = 2
+#: The same for the search of a prefix in a queue with dead letters.
+SKIPPING_COST = 10
 
 
 class Batch(Struct):
@@ -43,7 +51,7 @@ class Dispatcher:
     def __init__(self, store: Stored) -> None:
         self._store = store
         # Only the modules of this package may use these three parts.
-        self.limiter = Limiter(store.changed_queues)
+        self.limiter = Limiter(store)
         self.group_turns = GroupTurns(store, self.limiter)
         self.turns = Turns(store, self.available)
         self.usage = self.limiter.usage
@@ -72,9 +80,10 @@ class Dispatcher:
             found = self._next_of_set(source) if isinstance(source, QueueSet) else self._next_of_queue(source)
         return self._next_of_groups(batch, groups) if found is None and groups else found
 
-    def _next_of_queue(self, queue: Queue) -> Found | None:
+    def _next_of_queue(self, queue: Queue, skips_dead: bool = False) -> Found | None:
         store = self._store
-        while (found := queue.lanes.first(store.messages)) is not None:
+        first = self._first_job if skips_dead and queue.lanes.dead_letters else Lanes.first
+        while (found := first(queue.lanes, store.messages)) is not None:
             message_id, message = found
             may_expire = message.expires_ms or queue.settings.message_ttl_ms
             if may_expire and store.is_expired(queue, message):
@@ -83,18 +92,27 @@ class Dispatcher:
                 store.expire(queue, message_id, message)
             elif queue.scopes is None or message.details is None or not message.details.group:
                 return found
-            elif of_group := self.group_turns.use_turn(queue, message.details.group, message_id, message):
-                return of_group
+            else:
+                found = self.group_turns.use_turn(queue, message.details.group, message_id, message)
+                if found is not None and not (skips_dead and found[1].is_dead_letter):
+                    return found
             store.expiry_budget -= 1
             if store.expiry_budget <= 0:
                 break
         return None
 
+    def _first_job(self, lanes: Lanes, messages: MessageTable) -> Found | None:
+        if self._store.expiry_budget <= 0:
+            return None
+        self._store.expiry_budget -= SKIPPING_COST
+        return lanes.first_job(messages)
+
     def _next_of_set(self, members: QueueSet) -> Found | None:
         """A queue also uses up its turn if it finds only expired messages, so that a million of them do not delay
         the other queues."""
+        skips_dead = not members.names and self._store.version >= DEAD_MARK_SINCE
         while (queue := self.turns.take_turn(members)) is not None:
-            if found := self._next_of_queue(queue):
+            if found := self._next_of_queue(queue, skips_dead):
                 return found
             if self._store.expiry_budget <= 0:
                 break
@@ -102,6 +120,8 @@ class Dispatcher:
 
     def _next_of_groups(self, batch: Batch, groups: deque[tuple[Queue, str]]) -> Found | None:
         """Returns the next message of one of the batch's groups, in round-robin order."""
+        is_prefix = isinstance(batch.source, QueueSet) and not batch.source.names
+        skips_dead = is_prefix and self._store.version >= DEAD_MARK_SINCE
         while groups:
             queue, group = groups.popleft()
             # The size of a batch from one queue already respects the limits of that queue.
@@ -109,7 +129,8 @@ class Dispatcher:
                 len(queue.in_flight) >= self.in_flight_max or not allowance_of(queue, self._store.time_ms)
             ):
                 continue
-            if found := self.group_turns.next_in_batch(queue, group):
+            found = self.group_turns.next_in_batch(queue, group)
+            if found is not None and not (skips_dead and found[1].is_dead_letter):
                 return found
         return None
 
@@ -154,10 +175,14 @@ class Dispatcher:
         return offered if queue.scopes is None else min(offered, allowance_of(queue, self._store.time_ms))
 
     def available(self, queue: Queue, for_prefix: bool = False) -> int:
-        """Like `deliverable`, for a set, which skips a queue with too many messages in flight. It may be negative."""
+        """Like `deliverable`, for a set, which skips a queue with too many messages in flight. It may be negative.
+        A prefix also skips each `dead_letter_queue`, and the dead letters in any other queue."""
         if for_prefix and queue.name in self._dead_letter_queues:
             return 0
-        return min(self.deliverable(queue.name), self.in_flight_max - len(queue.in_flight))
+        count = min(self.deliverable(queue.name), self.in_flight_max - len(queue.in_flight))
+        if for_prefix and queue.lanes.dead_letters and self._store.version >= DEAD_MARK_SINCE:
+            return min(count, queue.ready - queue.held_up - queue.lanes.dead_letters)
+        return count
 
     def has_ready(self, source: Source) -> bool:
         """Returns True if a dequeue would find a message."""
@@ -181,7 +206,7 @@ class Dispatcher:
 
     def next_due_ms(self) -> int | None:
         """Returns the time at which `advance` may allow another message. It is None unless `usage.has_limits`."""
-        return self._store.time_ms if self.group_turns.rechecks else self.next_opening_ms()
+        return self._store.time_ms if self.group_turns.rechecks or self.limiter.pruning else self.next_opening_ms()
 
     def next_opening_ms(self) -> int | None:
         """Returns the time at which a rate or a hold stops holding a message back, or None."""
@@ -196,6 +221,8 @@ class Dispatcher:
             self._run_timers(context, self.limiter.ending, count_max)
         if rechecks := self.group_turns.rechecks:
             self.group_turns.recheck(context, self._store.queues[min(rechecks)], count_max)
+        if pruning := self.limiter.pruning:
+            context.spend(self.limiter.prune(self._store.queues[min(pruning)], count_max, self._store.time_ms))
         self.finish(context)
 
     def _run_timers(self, context: ApplyContext, timers: BucketTimers, count_max: int) -> None:
@@ -305,10 +332,25 @@ class Dispatcher:
             self.check_again(queue, QUEUE)
         if settings.own_limits != before.own_limits:
             self.limiter.scopes_of(queue)
-            self.check_again(queue, QUEUE)
+            self._on_new_limit(queue, QUEUE)
         if settings.group_limits != before.group_limits:
             self.limiter.scopes_of(queue)
             self.group_turns.start_recheck(context, queue)
+            if self._store.version >= OWN_BUCKETS_SINCE and settings.group_limits[1:] != before.group_limits[1:]:
+                self.limiter.start_pruning(queue)
+
+    def _on_new_limit(self, queue: Queue, group: str) -> None:
+        if self._store.version >= OWN_BUCKETS_SINCE:
+            self.limiter.shorten(queue, bucket_of(queue, group), self._store.time_ms)
+        self.check_again(queue, group)
+
+    def on_raised(self, before: int, version: int) -> None:
+        """Lets later entries apply the rules of a new log version to the existing backlogs, in bounded steps."""
+        for queue in self._store.queues.values() if self.usage.has_limits else ():
+            if before < UNORDERED_GROUPS_SINCE <= version and queue.scopes is not None and queue.held_up:
+                self.group_turns.rechecks[queue.name] = 0
+            if before < OWN_BUCKETS_SINCE <= version:
+                self.limiter.start_pruning(queue)
 
     def count_dead_letter_queue(self, source: Queue, name: str, change: int) -> None:
         if name and name != source.name:
@@ -338,7 +380,7 @@ class Dispatcher:
 
     def set_exception(self, queue: Queue, group: str, exception: GroupException) -> None:
         self.limiter.set_exception(queue, group, exception)
-        self.check_again(queue, group)
+        self._on_new_limit(queue, group)
 
     def hold(self, queue: Queue, group: str, delay_ms: int) -> None:
         """Closes the group or the queue ("") for this time. A longer hold remains."""

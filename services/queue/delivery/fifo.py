@@ -7,6 +7,7 @@ compacted when more than half of it is stale, so a caller never has to skip more
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from itertools import filterfalse
 from operator import attrgetter
 
 from msgspec import Struct
@@ -60,6 +61,8 @@ class Chunk(Struct, eq=False, gc=False):
     ids: list[int]
     #: Upper bound for the number of stale ids.
     stale: int = 0
+    #: Those of its remaining ids that `first_unmarked` skips.
+    marked: set[int] | None = None
 
 
 class Fifo:
@@ -133,6 +136,8 @@ class Fifo:
             return None
         message_id = chunk.ids[self._head]
         self._head += 1
+        if chunk.marked:
+            chunk.marked.discard(message_id)
         if self._out_of_order.parts:
             self._pop_out_of_order(message_id)
         return message_id
@@ -146,6 +151,25 @@ class Fifo:
             self.pop()
         return None
 
+    def mark(self, message_id: int) -> None:
+        """Hides an id of this FIFO from `first_unmarked`."""
+        chunk = self._out_of_order.get(message_id) or self._chunk_of(message_id)
+        chunk.marked = chunk.marked or set()
+        chunk.marked.add(message_id)
+
+    def first_unmarked(self, is_live: Callable[[int], bool]) -> int | None:
+        """Returns the first live id without a mark, or None. It does not look into a chunk of marked ids."""
+        head = self._head
+        for chunk in self._chunks:
+            if len(chunk.ids) - head > len(chunk.marked or ()):
+                marked = chunk.marked = chunk.marked or set()
+                for message_id in filterfalse(marked.__contains__, chunk.ids[head:]):
+                    if is_live(message_id):
+                        return message_id
+                    marked.add(message_id)
+            head = 0
+        return None
+
     def copy(self) -> FrozenFifo:
         return FrozenFifo([chunk.ids for chunk in self._chunks], self._head, len(self._chunks[-1].ids))
 
@@ -155,9 +179,11 @@ class Fifo:
 
     def remove(self, message_id: int, is_live: Callable[[int], bool]) -> None:
         """Removes an id. If its message is gone, the id usually just becomes stale, which is cheaper."""
-        ids = self._chunks[0].ids
-        if self._head < len(ids) and ids[self._head] == message_id:
+        chunk = self._chunks[0]
+        if self._head < len(chunk.ids) and chunk.ids[self._head] == message_id:
             self._head += 1
+            if chunk.marked:
+                chunk.marked.discard(message_id)
             if self._out_of_order.parts:
                 self._pop_out_of_order(message_id)
             return
@@ -173,6 +199,8 @@ class Fifo:
             if 2 * chunk.stale <= len(chunk.ids) - head:
                 return
             chunk.ids, chunk.stale = [each for each in chunk.ids[head:] if is_live(each)], 0
+        if chunk.marked:
+            chunk.marked.intersection_update(chunk.ids)
         if is_first:
             self._head = 0
         if not chunk.ids and chunk is not self._chunks[-1]:

@@ -3,6 +3,14 @@
 An open group has one *active* message in the lanes of its queue, and its other ready messages are *held up*. The next
 one joins the end of its lane. So groups take turns regardless of their size.
 
+| | *ordered* group: its concurrency is 1 | any other group |
+|---|---|---|
+| its next message | the lowest position | the highest priority, and then the lowest position |
+| a requeued message | goes ahead of the other groups | waits for the turn of its group |
+| what takes a place | messages in flight, and those that wait for a retry | messages in flight |
+
+Before `UNORDERED_GROUPS_SINCE`, all groups are ordered.
+
 A change only notes its group. `activate` visits the noted groups after the command, in the order of their notes.
 """
 
@@ -16,7 +24,7 @@ from ..replicated.messages import READY, Message
 from ..replicated.state import Queue
 from .lanes import Found
 from .limiter import Limiter
-from .message_groups import MessageGroups
+from .message_groups import POSITIONS, MessageGroup, MessageGroups
 from .stored import Stored
 
 #: Scanning this many messages counts as one unit of work.
@@ -64,23 +72,29 @@ class GroupTurns:
         for queue, name in self.noted:
             groups = queue.groups
             group = None if groups is None else groups.ready_of(name)
+            if group is not None and group.active and queue.scopes is not None:
+                self._review(queue, name, group)
             if groups is None or group is None or group.active:
-                if queue.scopes is not None:
+                if queue.scopes is not None and queue.scopes.bucket_bytes:
                     self._limiter.stop_timer(queue, name, now_ms)
                 continue
-            if not (
+            is_open = (
                 groups.is_free(name, group) if queue.scopes is None else self._limiter.admits(queue, name, now_ms)
-            ):
+            )
+            if not is_open:
                 continue
-            while (position := group.first_waiting()) is not None:
+            is_ordered = queue.scopes is None or self._limiter.is_ordered(queue, name)
+            while (position := group.first_waiting(by_priority=not is_ordered)) is not None:
                 message_id = groups.id_at(position)
                 message = store.messages[message_id]
                 if message.state != READY:
                     break
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
                 if not may_expire or not left or not store.is_expired(queue, message):
-                    groups.set_active(group, position)
-                    self._offer(queue, message_id, message)
+                    groups.set_active(group, position, message.priority)
+                    self._offer(queue, message_id, message, is_returned=is_ordered and message.receipt > 0)
+                    if message.priority and not is_ordered:
+                        self._review(queue, name, group)
                     activated[queue] = None
                     break
                 store.expire(queue, message_id, message)
@@ -91,11 +105,27 @@ class GroupTurns:
             context.spend(budget - left)
         return activated
 
-    def _offer(self, queue: Queue, message_id: int, message: Message) -> None:
+    def _review(self, queue: Queue, name: str, group: MessageGroup) -> None:
+        """Withdraws the active message if it keeps the group's next message in the wrong lane."""
+        rank = group.first_rank()
+        if rank is None or rank > group.active:
+            return
+        groups = groups_of(queue)
+        message_id = groups.id_at(group.active)
+        active, has_passed = self._store.messages[message_id], (group.first_waiting() or 0) < group.active
+        if self._limiter.is_ordered(queue, name):
+            if has_passed and group.active in groups.passed:
+                self.withdraw(queue, message_id, active)
+        elif -(rank // POSITIONS) > active.priority:
+            self.withdraw(queue, message_id, active)
+        elif has_passed:
+            groups.passed.add(group.active)
+
+    def _offer(self, queue: Queue, message_id: int, message: Message, *, is_returned: bool) -> None:
         # A move's message goes ahead of the newer ones. Otherwise a slow move would never finish this group.
         scope = queue.move_scope
         goes_first = scope is not None and queue.ready > scope.ready and scope.includes(message_id, message)
-        queue.lanes.add(message_id, message, is_returned=message.receipt > 0, goes_first=goes_first)
+        queue.lanes.add(message_id, message, is_returned=is_returned, goes_first=goes_first)
         queue.held_up -= 1
         if queue.settings.message_ttl_ms:
             self._store.changed_queues[queue] = None
@@ -114,18 +144,25 @@ class GroupTurns:
         if is_open and rival is None:
             return message_id, active
         self.withdraw(queue, message_id, active)
-        return rival
+        return None if rival is None else self._deliverable_at(queue, groups_of(queue), rival)
 
-    def rival_of(self, queue: Queue, name: str) -> Found | None:
-        """Returns an earlier message that was requeued after the group got its active message, or None. That needs a
-        concurrency above 1."""
-        assert queue.groups is not None, "the queue has a message of this group"
-        group = queue.groups.ready_of(name)
-        position = None if group is None else group.first_waiting()
-        if group is None or position is None or position > group.active:
+    def rival_of(self, queue: Queue, name: str) -> int | None:
+        """Returns the position of a waiting message that must go before the group's active message, or None."""
+        groups = queue.groups or groups_of(queue)
+        group = groups.ready_of(name)
+        if group is None or not group.active or (rank := group.first_rank()) is None or rank > group.active:
             return None
-        first = self._deliverable_at(queue, queue.groups, position)
-        return first if first is not None and first[1].receipt else None
+        if not self._limiter.is_ordered(queue, name):
+            active = self._store.messages[groups.id_at(group.active)]
+            return rank % POSITIONS if rank < group.active - active.priority * POSITIONS else None
+        position = group.first_waiting()
+        if position is None or position > group.active:
+            return None
+        if group.active in groups.passed:
+            return position
+        # A higher concurrency has let this message run. One whose first delay has just ended may be overtaken.
+        first = self._deliverable_at(queue, groups, position)
+        return position if first is not None and first[1].receipt else None
 
     def next_in_batch(self, queue: Queue, name: str) -> Found | None:
         """Returns the message that may follow another one of its group in the same response, or None."""

@@ -2,6 +2,8 @@
 
 A queue has one *lane* per priority, and higher priorities are delivered first. Within a lane, returned messages come
 first, oldest first, because they were already at the front. The others follow in the order of their arrival.
+
+A dead letter from another queue has an ordinary place in its lane, but also a mark, so that a prefix can skip it.
 """
 
 from collections.abc import Iterator
@@ -17,7 +19,7 @@ Found = tuple[int, Message]
 
 
 class Lane:
-    __slots__ = ("fresh", "priority", "returned")
+    __slots__ = ("fresh", "priority", "returned", "returned_jobs")
 
     def __init__(self, priority: int) -> None:
         self.priority = priority
@@ -25,14 +27,18 @@ class Lane:
         self.fresh = Fifo()
         #: The requeued messages that go ahead of `fresh`. It has no stale ids.
         self.returned: SortedSet[int] = SortedSet()
+        #: `returned` without the dead letters. None until a dead letter returns.
+        self.returned_jobs: SortedSet[int] | None = None
 
 
 class Lanes:
-    __slots__ = ("by_priority",)
+    __slots__ = ("by_priority", "dead_letters")
 
     def __init__(self) -> None:
         #: One lane per priority that was used, highest priority first.
         self.by_priority: dict[int, Lane] = {}
+        #: Number of dead letters in the lanes.
+        self.dead_letters = 0
 
     def of(self, priority: int) -> Lane:
         """Returns the lane, and creates it if necessary."""
@@ -45,15 +51,34 @@ class Lanes:
         lane = self.by_priority.get(message.priority) or self.of(message.priority)
         if is_returned:
             lane.returned.add(message_id)
+            if lane.returned_jobs is not None:
+                lane.returned_jobs.add(message_id)
         elif goes_first:
             lane.fresh.prepend(message_id)
         else:
             lane.fresh.append(message_id)
+        if message.details is not None and message.details.source and message.is_dead_letter:
+            self.mark(message_id, message)
+
+    def mark(self, message_id: int, dead_letter: Message) -> None:
+        """Hides a message of the lanes from `first_job`."""
+        lane = self.by_priority[dead_letter.priority]
+        self.dead_letters += 1
+        if message_id not in lane.returned:
+            lane.fresh.mark(message_id)
+            return
+        if lane.returned_jobs is None:
+            lane.returned_jobs = SortedSet([*lane.returned])
+        lane.returned_jobs.remove(message_id)
 
     def remove(self, message_id: int, message: Message, messages: MessageTable) -> None:
         lane = self.by_priority[message.priority]
+        if self.dead_letters:
+            self.dead_letters -= message.is_dead_letter
         if message.receipt and message_id in lane.returned:
             lane.returned.remove(message_id)
+            if lane.returned_jobs is not None:
+                lane.returned_jobs.discard(message_id)
         else:
             lane.fresh.remove(message_id, messages.__contains__)
 
@@ -63,6 +88,14 @@ class Lanes:
                 if (message := messages.get(message_id)) is not None:
                     return message_id, message
                 lane.fresh.pop()
+        return None
+
+    def first_job(self, messages: MessageTable) -> Found | None:
+        """Like `first`, but skips the dead letters."""
+        for lane in self.by_priority.values():
+            returned = lane.returned if lane.returned_jobs is None else lane.returned_jobs
+            if (message_id := returned.first() or lane.fresh.first_unmarked(messages.__contains__)) is not None:
+                return message_id, messages[message_id]
         return None
 
     def heads(self, messages: MessageTable, *, both: bool) -> Iterator[int]:
@@ -75,5 +108,5 @@ class Lanes:
 
     def take_parts(self) -> list[object]:
         """Removes all ids. Returns the old data in small parts, for the caller to free gradually."""
-        lanes, self.by_priority = self.by_priority.values(), {}
+        lanes, self.by_priority, self.dead_letters = self.by_priority.values(), {}, 0
         return [part for lane in lanes for part in (*lane.fresh.parts(), *lane.returned.take_parts())]

@@ -22,11 +22,13 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from mufakat_server.services.base.replicated.limits import text_bytes
+from mufakat_server.services.base.replicated.versions import UNORDERED_GROUPS_SINCE
 
 from ..replicated.limits import BUCKET_CHECK_MS, BUCKET_OVERHEAD_BYTES, EXCEPTION_OVERHEAD_BYTES
 from ..replicated.state import Queue
 from .buckets import TOKEN, UNLIMITED, Bucket, BucketTimers, DeliveryLimit
 from .scopes import NO_EXCEPTION, GroupException, Scopes
+from .stored import Stored
 
 #: What closes a scope.
 Obstacle = Literal["paused", "hold", "concurrency", "per_second"]
@@ -43,7 +45,7 @@ def limit_of(queue: Queue, group: str) -> DeliveryLimit:
     settings = queue.settings
     if group == QUEUE:
         return DeliveryLimit(settings.concurrency, settings.per_second, settings.burst, settings.paused)
-    own = exception_of(queue, group)
+    own = NO_EXCEPTION if queue.scopes is None else queue.scopes.exceptions.get(group, NO_EXCEPTION)
     concurrency = settings.group_concurrency if own.concurrency is None else own.concurrency
     if own.per_second is None:
         return DeliveryLimit(concurrency, settings.group_per_second, own.burst or settings.group_burst, own.paused)
@@ -85,10 +87,12 @@ class Limiter:
     """Changes the buckets and exceptions of all queues. It adds a queue to `changed_queues` when it gets its first
     or loses its last, because such a queue is not idle."""
 
-    def __init__(self, changed_queues: dict[Queue, None]) -> None:
-        self._changed_queues = changed_queues
+    def __init__(self, store: Stored) -> None:
+        self._store = store
         #: Each bucket is in one of these, according to `is_blocking`.
         self.blocking, self.ending = BucketTimers(), BucketTimers()
+        #: Queue -> `due_ms` and group of the next bucket that `prune` checks against a changed rate.
+        self.pruning: dict[str, tuple[int, str]] = {}
         self.usage = LimiterUsage()
 
     def scopes_of(self, queue: Queue) -> Scopes:
@@ -97,6 +101,11 @@ class Limiter:
             queue.scopes, self.usage.has_limits = Scopes(), True
         return queue.scopes
 
+    def is_ordered(self, queue: Queue, group: str) -> bool:
+        own = None if queue.scopes is None else queue.scopes.exceptions.get(group, NO_EXCEPTION).concurrency
+        concurrency = queue.settings.group_concurrency if own is None else own
+        return concurrency == 1 or self._store.version < UNORDERED_GROUPS_SINCE
+
     def obstacle_of(self, queue: Queue, group: str, now_ms: int, *, in_batch: bool = False) -> Obstacle | None:
         """Returns what closes the scope, or None. `in_batch` ignores the concurrency, for `several_per_group`."""
         limit, bucket = limit_of(queue, group), bucket_of(queue, group)
@@ -104,14 +113,17 @@ class Limiter:
             return "paused"
         if bucket.held_until_ms > now_ms:
             return "hold"
-        if limit.concurrency and not in_batch and self._places_taken(queue, group) >= limit.concurrency:
+        if limit.concurrency and not in_batch and self._places_taken(queue, group, limit) >= limit.concurrency:
             return "concurrency"
         return None if bucket.tokens(limit, now_ms) else "per_second"
 
-    def _places_taken(self, queue: Queue, group: str) -> int:
+    def _places_taken(self, queue: Queue, group: str, limit: DeliveryLimit) -> int:
         if group == QUEUE:
             return len(queue.in_flight)
-        return 0 if queue.groups is None else queue.groups.in_progress(group)
+        if queue.groups is None:
+            return 0
+        counts_retries = limit.concurrency == 1 or self._store.version < UNORDERED_GROUPS_SINCE
+        return queue.groups.in_progress(group) if counts_retries else queue.groups.in_flight(group)
 
     def admits(self, queue: Queue, group: str, now_ms: int) -> bool:
         """Call this if a message waits for the scope. Returns True if it is open. Sets a timer if time opens it."""
@@ -152,6 +164,25 @@ class Limiter:
         due_ms = held_until_ms or min(ends_ms, now_ms + BUCKET_CHECK_MS)
         self._put(queue, replace(bucket, due_ms=due_ms, held_until_ms=held_until_ms, is_blocking=False))
 
+    def shorten(self, queue: Queue, bucket: Bucket, now_ms: int) -> None:
+        """Lets a bucket end earlier if its rate has changed. A blocking bucket gets a new timer by `admits`."""
+        if not bucket.is_blocking and bucket.ends_ms(limit_of(queue, bucket.group)) < bucket.due_ms:
+            self.settle(queue, bucket, now_ms)
+
+    def start_pruning(self, queue: Queue) -> None:
+        if queue.scopes is not None and queue.scopes.group_bucket_bytes:
+            self.pruning[queue.name] = 0, ""
+
+    def prune(self, queue: Queue, count_max: int, now_ms: int) -> int:
+        """Shortens up to `count_max` further buckets of a queue in `pruning`. Returns how many it has checked."""
+        buckets = [*islice(self.ending.starting_at(queue.name, *self.pruning.pop(queue.name)), count_max + 1)]
+        if len(buckets) > count_max:
+            following = buckets.pop()
+            self.pruning[queue.name] = following.due_ms, following.group
+        for bucket in buckets:
+            self.shorten(queue, bucket, now_ms)
+        return len(buckets)
+
     def set_exception(self, queue: Queue, group: str, exception: GroupException) -> None:
         scopes = self.scopes_of(queue)
         size = exception_bytes(group) * ((exception != NO_EXCEPTION) - (group in scopes.exceptions))
@@ -161,7 +192,7 @@ class Limiter:
             scopes.exceptions.pop(group, None)
         else:
             scopes.exceptions[group] = exception
-        self._changed_queues[queue] = None
+        self._store.changed_queues[queue] = None
         _update_listed(scopes, group)
 
     def take_parts(self, queue: Queue) -> list[object]:
@@ -171,6 +202,7 @@ class Limiter:
             return []
         self.usage.bucket_bytes -= scopes.bucket_bytes
         self.usage.exception_bytes -= scopes.exception_bytes
+        self.pruning.pop(queue.name, None)
         timers = (*self.blocking.take_parts(queue.name), *self.ending.take_parts(queue.name))
         return [*timers, *scopes.buckets.take_parts(), *scopes.listed.take_parts(), scopes.exceptions]
 
@@ -200,8 +232,9 @@ class Limiter:
     def _count_bucket(self, queue: Queue, scopes: Scopes, group: str, change: int) -> None:
         size = change * (BUCKET_OVERHEAD_BYTES + text_bytes(group))
         if scopes.bucket_bytes in (0, -size):
-            self._changed_queues[queue] = None
+            self._store.changed_queues[queue] = None
         scopes.bucket_bytes += size
+        scopes.group_bucket_bytes += 0 if group == QUEUE else size
         self.usage.bucket_bytes += size
 
     # Snapshots

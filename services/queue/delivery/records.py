@@ -7,6 +7,8 @@
 | `["scopes", queue, position of its recheck or nil]` | each queue that has had a limit |
 | `["exceptions", ...]`, `["buckets", ...]` | see `Limiter.records` |
 | `["requeued", queue, [id...]]` | for such a queue: the returned messages that are active |
+| `["passed", queue, [position...]]` | see `MessageGroups.passed` |
+| `["pruning", queue, due_ms, group]` | see `Limiter.pruning` |
 
 Message groups and the order of returned messages are not written; a restore recomputes them.
 """
@@ -49,7 +51,9 @@ class DeliveryCopy:
                     [["scopes", name, dispatcher.group_turns.rechecks.get(name)]],
                     dispatcher.limiter.records(queue, queue.scopes),
                     _in_records(["requeued", name], [each for each in returned if store.messages[each].group]),
+                    _in_records(["passed", name], () if queue.groups is None else sorted(queue.groups.passed)),
                 )
+        self._rest.append([["pruning", name, *place] for name, place in sorted(dispatcher.limiter.pruning.items())])
 
     def orders(self, messages: MessageTable) -> Iterator[list[Any]]:
         """Yields the records that follow the messages. `messages` is their copy from the same time."""
@@ -72,11 +76,13 @@ class DeliveryRestorer:
         self._store = store
         #: The ids of the "requeued" records.
         self._requeued: list[int] = []
+        #: The dead letters that "order" records list.
+        self._dead_letters: list[int] = []
         #: The groups with a requeued message (a dict as an ordered set).
         self._with_requeued: dict[tuple[Queue, str], None] = {}
 
     def add(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Registers any message. A ready one without a group that was never delivered may be left out."""
+        """Registers any message. A ready one without details that was never delivered may be left out."""
         is_requeued = message.state == READY and message.receipt > 0
         if group := message.group:
             groups_of(queue).enter(group, message_id, message)
@@ -85,15 +91,17 @@ class DeliveryRestorer:
                 self._with_requeued[queue, group] = None
         elif is_requeued:
             queue.lanes.add(message_id, message, is_returned=True)
+        elif message.state == READY and message.is_dead_letter:
+            self._dead_letters.append(message_id)
 
     def hold_up(self, queue: Queue, ids: Sequence[int]) -> None:
         """A faster `add` for new, ready messages that have only a group. Pass them to `add_to_group` later."""
         queue.held_up += len(ids)
         groups_of(queue).note_waiting(ids)
 
-    def add_to_group(self, queue: Queue, group: str, ids: Sequence[int]) -> None:
+    def add_to_group(self, queue: Queue, group: str, priority: int, ids: Sequence[int]) -> None:
         """The ids must be ascending."""
-        groups_of(queue).enter_all(group, ids)
+        groups_of(queue).enter_all(group, priority, ids)
 
     def restore(self, record: list[Any]) -> None:
         queues, dispatcher = self._store.queues, self._store.dispatcher
@@ -112,6 +120,10 @@ class DeliveryRestorer:
                 dispatcher.limiter.restore(queues[name], record)
             case ["requeued", _, ids]:
                 self._requeued += ids
+            case ["passed", name, positions]:
+                groups_of(queues[name]).passed.update(positions)
+            case ["pruning", name, due_ms, group]:
+                dispatcher.limiter.pruning[name] = due_ms, group
             case _:
                 raise ValueError(f"unknown record in a queue snapshot: {record[:1]!r}")
 
@@ -122,21 +134,29 @@ class DeliveryRestorer:
             store.dispatcher.count_dead_letter_queue(queue, queue.settings.dead_letter_queue, 1)
             if queue.groups is not None:
                 for lane in queue.lanes.by_priority.values():
-                    self._activate_all(queue, lane.fresh)
+                    self._dead_letters += self._activate_all(queue, lane.fresh)
+        for message_id in self._dead_letters:
+            message = store.messages[message_id]
+            store.queues[message.queue].lanes.mark(message_id, message)
         for message_id in chain(self._requeued, self._implied_requeued()):
             message = store.messages[message_id]
             queue = store.queues[message.queue]
             self._activate_all(queue, (message_id,))
             queue.lanes.add(message_id, message, is_returned=True)
 
-    def _activate_all(self, queue: Queue, ids: Iterable[int]) -> None:
-        groups = groups_of(queue)
+    def _activate_all(self, queue: Queue, ids: Iterable[int]) -> list[int]:
+        """Makes those of the messages active that have a group. Returns the dead letters among them."""
+        groups, dead_letters = groups_of(queue), []
         for message_id in ids:
             message = self._store.messages.get(message_id)
-            details = None if message is None else message.details
-            if details is not None and (group := groups.ready_of(details.group)) is not None:
-                groups.set_active(group, details.position or message_id)
+            if message is None or (details := message.details) is None:
+                continue
+            if (group := groups.ready_of(details.group)) is not None:
+                groups.set_active(group, details.position or message_id, message.priority)
                 queue.held_up -= 1
+                if details.source and message.is_dead_letter:
+                    dead_letters.append(message_id)
+        return dead_letters
 
     def _implied_requeued(self) -> Iterator[int]:
         """Yields the active messages that no record lists. Without limits, that is the first requeued message of
@@ -145,4 +165,6 @@ class DeliveryRestorer:
             groups = groups_of(queue)
             group = groups.ready_of(name)
             if queue.scopes is None and group is not None and groups.is_free(name, group):
-                yield next(each for each in map(groups.id_at, group.waiting) if self._store.messages[each].receipt)
+                yield next(
+                    each for each in map(groups.id_at, group.positions()) if self._store.messages[each].receipt
+                )

@@ -24,7 +24,15 @@ NO_EXCEPTION = GroupException()
 class Scopes:
     """A queue gets this object with its first limit, exception or hold, and keeps it."""
 
-    __slots__ = ("bucket_bytes", "buckets", "exception_bytes", "exceptions", "listed", "waiting_for_rate")
+    __slots__ = (
+        "bucket_bytes",
+        "buckets",
+        "exception_bytes",
+        "exceptions",
+        "group_bucket_bytes",
+        "listed",
+        "waiting_for_rate",
+    )
 
     def __init__(self) -> None:
         self.exceptions: dict[str, GroupException] = {}
@@ -33,5 +41,7 @@ class Scopes:
         #: The message groups that have an exception or a hold.
         self.listed: SortedSet[str] = SortedSet()
         self.exception_bytes = self.bucket_bytes = 0
+        #: `bucket_bytes` without the bucket of the queue itself.
+        self.group_bucket_bytes = 0
         #: Number of message groups with a message that waits only for the rate of its group.
         self.waiting_for_rate = 0

@@ -210,7 +210,9 @@ class WaitLists:
             candidates = [self._of_queues.get(name)]
             # A queue with too many messages in flight is skipped by a set. Its own consumers get an error.
             if self._of_sets and claims < store.dispatcher.available(store.queues[name]):
-                candidates += (self._of_lists.first(name), *self._prefixes_of(name))
+                candidates.append(self._of_lists.first(name))
+                if claims < store.dispatcher.available(store.queues[name], for_prefix=True):
+                    candidates += self._of_prefixes.matching(name)
             sleepers = [(number, each) for each in candidates if each and (number := each.asleep.first())]
             if self.sharing.orders:
                 sleepers = [each for each in sleepers if self.sharing.has_turn(each[1].source, name, heartbeats)]

@@ -96,9 +96,10 @@ def update_due_times(store: QueueStore) -> None:
 
 
 def use_version(store: QueueStore, version: int) -> None:
-    """Call this when the log version changes, which includes the first entry after a restore. The due times of dead
-    letters depend on it, and replicas with different due times could clean up their queues in a different order."""
+    """Call this when the log version changes, which may include the first entry after a restore. The due times of
+    dead letters depend on it, and replicas with different due times could clean up their queues in another order."""
     before, store.version = store.version, version
+    store.dispatcher.on_raised(before, version)
     if before < DEAD_KEPT_SINCE <= version and store.dead_bytes:
         store.changed_queues.update(dict.fromkeys(queue for queue in store.queues.values() if queue.dead_bytes))
         update_due_times(store)

@@ -10,6 +10,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import (
     AGES_SINCE,
     ARRIVAL_SINCE,
+    DEAD_MARK_SINCE,
     FAILURES_SINCE,
     REQUEUE_SINCE,
     UNANSWERED_SINCE,
@@ -103,6 +104,8 @@ def requeue(
         if count != before:
             back = back.with_unanswered(count)
     if reason:
+        if context.version >= DEAD_MARK_SINCE and back.details is not None and back.details.source:
+            back = back.with_details(is_dead_letter=back.is_dead_letter)
         back = back.with_details(failure=_failure(context, message, reason, is_late))
     store.move(queue, message_id, message, back)
     return "delayed" if delay_ms else "ready"

@@ -21,7 +21,13 @@ from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.room import Footprint
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, DEAD_KEPT_SINCE, PAYLOAD_FILES_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    BOUNDED_SINCE,
+    CANCELLED_EXTEND_SINCE,
+    DEAD_KEPT_SINCE,
+    PAYLOAD_FILES_SINCE,
+    STORED_VERSION_SINCE,
+)
 
 from ..admission import dead_letters
 from ..admission.arrivals import NewMessages
@@ -151,6 +157,8 @@ class QueueMachine:
     def on_raised(self, before: int, version: int) -> None:
         if before < DEAD_KEPT_SINCE <= version:
             dead_letters.unset_old_default(self.limits)
+        if version >= STORED_VERSION_SINCE:
+            expiry.use_version(self.store, version)
 
     def has_ready(self, source: Source) -> bool:
         """Returns True if a dequeue would find a message."""
@@ -447,13 +455,16 @@ class QueueMachine:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return {**message}
-        if message.is_cancelled:
-            return {"ok": False, "reason": "message_cancelled"}
-        if self.store.is_purged(command.msg_id, message):
-            return {"ok": False, "reason": "not_in_flight"}
         queue = self.store.queues[message.queue]
         visibility_ms = command.visibility_ms or queue.settings.visibility_ms
         due_ms = context.time_ms + visibility_ms
+        if message.is_cancelled:
+            if context.version >= CANCELLED_EXTEND_SINCE:
+                # A job that cannot be stopped still runs, so it must keep its place under the limits.
+                life_cycle.extend(self.store, queue, command.msg_id, message, due_ms)
+            return {"ok": False, "reason": "message_cancelled"}
+        if self.store.is_purged(command.msg_id, message):
+            return {"ok": False, "reason": "not_in_flight"}
         life_cycle.extend(self.store, queue, command.msg_id, message, due_ms, command.last_attempt)
         return {"ok": True, "expires_in_s": visibility_ms / 1000}
 

@@ -133,6 +133,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     serial: int = 0
     #: If true, the `dedup_id` is not reserved while the message is in flight.
     until_started: bool = False
+    #: The value of `Message.is_dead_letter`, if `failure` no longer shows it.
+    is_dead_letter: bool | None = None
 
     @property
     def reserved_id(self) -> str:
@@ -202,6 +204,17 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def is_cancelled(self) -> bool:
         """True if the message was cancelled in flight. Its consumer should stop, and there is no redelivery."""
         return self.expires_ms == CANCELLED_MS
+
+    @property
+    def is_dead_letter(self) -> bool:
+        """True if the message came to its queue as a dead letter of another one. A move or a redrive ends that.
+
+        Such a message has arrived at the time of its failure. Older log versions recorded nothing else about it.
+        """
+        details = self.details or NO_DETAILS
+        if details.is_dead_letter is not None:
+            return details.is_dead_letter
+        return details.source != "" and details.failure is not None and details.failure.at_ms == details.arrived_ms
 
     @property
     def counted_bytes(self) -> int:

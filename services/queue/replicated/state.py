@@ -13,7 +13,12 @@ import msgspec
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.limits import text_bytes
-from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, DISK_LIMIT_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    BACKOFF_SINCE,
+    DEAD_KEPT_SINCE,
+    DISK_LIMIT_SINCE,
+    OWN_BUCKETS_SINCE,
+)
 
 from ..admission.dedup import DedupIds
 from ..delivery.lanes import Lanes
@@ -283,11 +288,18 @@ class Queue:
         """The size that the statistics report. For logs of an old release, a subclass counts only the payloads."""
         return self.bytes
 
+    def rate_bytes(self, version: int) -> int:
+        """Returns the size of the rates and holds of its message groups, which counts like that of its messages."""
+        return 0 if self.scopes is None or version < OWN_BUCKETS_SINCE else self.scopes.group_bucket_bytes
+
     def exceeded_limit(self, count: int, size: int, version: int) -> Limit | None:
         """Returns the limit that `count` more messages with `size` payload bytes would exceed, or None."""
         settings = self.settings
         if self.ready + len(self.in_flight) + len(self.delayed) + count > settings.max_messages:
             return "max_messages"
+        # A job may replace itself with a follow-up, although its delivery has added a bucket.
+        if self.scopes is not None and count > 0 and settings.has_max_bytes:
+            size += self.rate_bytes(version)
         if self.bytes - self.dead_bytes + size + count * MESSAGE_OVERHEAD_BYTES > settings.max_bytes:
             # An unset `max_bytes` needs no check of its own, because the disk limit bounds the sum of all queues.
             return "max_bytes" if version < DISK_LIMIT_SINCE or settings.has_max_bytes else None

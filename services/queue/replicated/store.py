@@ -64,7 +64,7 @@ class QueueStore:
         self.bytes = 0
         #: The part of `bytes` that large payloads take, whether this node has them in memory or on disk.
         self.large_bytes = 0
-        #: The log version of the last entry. Only `apply` may read it, because snapshots do not contain it.
+        #: The log version. Below `STORED_VERSION_SINCE`, it is that of the last entry, and 0 after a restore.
         self.version = 0
         #: The id of the next message. It never decreases.
         self.next_id = 1

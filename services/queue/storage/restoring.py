@@ -31,8 +31,8 @@ GROUPS_MAX = 200_000
 class Restorer:
     def __init__(self, store: QueueStore) -> None:
         self._store = store
-        #: Queue -> message group -> (the `Details` object that its messages share, ids of never delivered messages).
-        self._groups: dict[str, dict[str, tuple[Details, list[int]]]] = {}
+        #: Queue -> message group and priority -> (the `Details` that its messages share, their ids).
+        self._groups: dict[str, dict[tuple[str, int], tuple[Details, list[int]]]] = {}
         self.delivery = DeliveryRestorer(store)
 
     def restore_messages(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
@@ -73,9 +73,9 @@ class Restorer:
                 continue
             message_id, payload, details = row[0], row[PAYLOAD], None
             if group:
-                known = groups.get(group)
+                known = groups.get((group, row[PRIORITY]))
                 if known is None:
-                    known = groups[group] = (Details(group), [])
+                    known = groups[group, row[PRIORITY]] = (Details(group), [])
                 details = known[0]
                 known[1].append(message_id)
                 held_up.append(message_id)
@@ -131,9 +131,9 @@ class Restorer:
         """Moves the message groups that were collected in `_groups` into the queue."""
         groups = self._groups[queue.name]
         while groups:
-            group, (details, ids) = groups.popitem()
+            (group, priority), (details, ids) = groups.popitem()
             self._count(queue, details.counted_bytes * len(ids))
-            self.delivery.add_to_group(queue, group, ids)
+            self.delivery.add_to_group(queue, group, priority, ids)
 
 
 def _details_of(group: str, dedup_id: str, failure: list[Any] | None = None, *later: Any) -> Details:

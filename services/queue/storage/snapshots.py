@@ -7,6 +7,7 @@ records are then produced lazily while the state machine keeps running.
 | record | content |
 |---|---|
 | `["group", next_id, next_receipt, time_ms]` | first record; `true` is appended while idle queues await deletion |
+| `["version", log version]` | from `STORED_VERSION_SINCE` on |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue; its turn is appended unless it is 0 |
 | `["hashed", queue, offset, chunk]` | the hashed ids in the queue's deduplication window; see `CompactTable` |
 | `["dedup", queue, [[id, message id, start time]...]]` | the ids that are stored as text, oldest first |
@@ -37,7 +38,7 @@ import msgspec
 from mufakat_server.common.wire import pack_large
 from mufakat_server.raft.payload_refs import PayloadRef, ref_of
 from mufakat_server.services.base.replicated.chunks import PackedRecord, Record
-from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
+from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE, STORED_VERSION_SINCE
 
 from ..delivery import records as delivery
 from ..moves.scope import MoveScope
@@ -74,6 +75,8 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
     heads: list[list[Any]] = [["group", store.next_id, store.next_receipt, store.time_ms]]
     if store.has_more_idle:
         heads[0].append(True)
+    if store.version >= STORED_VERSION_SINCE:
+        heads.append(["version", store.version])
     of_delivery = delivery.DeliveryCopy(store)
     heads += of_delivery.heads
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
@@ -200,6 +203,8 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 store.forget_at_ms = (time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
                 if added:
                     store.has_more_idle, store.forget_at_ms = True, time_ms
+            case ["version", version]:
+                store.version = version
             case ["queue", name, settings, counters, *added]:
                 queue = store.queues[name] = Queue(name, counters=QueueCounters(*counters))
                 store.set(queue, _settings_of(settings))

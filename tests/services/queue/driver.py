@@ -26,6 +26,12 @@ class Driver(MachineLog):
         self.context.version = self.version
         return self.context
 
+    def raise_to(self, version: int) -> None:
+        """Applies an entry that raises the log version."""
+        self.advance(0)
+        before, self.version = self.version, version
+        self.machine.on_raised(before, version)
+
     def restored(self) -> "Driver":
         """Returns a new driver, restored from a snapshot of the current state."""
         machine = QueueMachine()

@@ -258,7 +258,8 @@ class Ledger:
             if other.sent.group != account.sent.group or other is account or self._is_expired(other):
                 continue
             is_concurrent = self._settings(account).group_concurrency != 1
-            if is_concurrent and (other.record.receipt or other.id in left):
+            is_less_urgent = other.record.priority < account.record.priority
+            if is_concurrent and (other.record.receipt or other.id in left or is_less_urgent):
                 continue
             if other.id in left:
                 self.expect(isinstance(self._command, MoveOn) or self._command.several, "group order", other)

@@ -6,6 +6,7 @@ The model keeps every delivery time, and has no timer and no active message. It 
 from collections import defaultdict
 from fractions import Fraction
 
+from mufakat_server.services.base.replicated.versions import UNORDERED_GROUPS_SINCE
 from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
 
@@ -58,7 +59,7 @@ class LimitsModel:
     def _judge_deliveries(self, command, deliveries, store):
         own = [self.scopes_by_id[id] for each in deliveries if (id := int(each["msg_id"])) in self.scopes_by_id]
         scopes = [scope for queue, group in own for scope in dict.fromkeys([(queue, ""), (queue, group)])]
-        counts = in_progress(store) if scopes else {}
+        counts = self.in_progress(store) if scopes else {}
         for scope in () if isinstance(command, commands.Pop) else scopes:
             counts[scope] -= 1
         for scope in scopes:
@@ -109,25 +110,25 @@ class LimitsModel:
 
     def obstacles(self, store, now_ms):
         """Returns the limits that close any scope now."""
-        counts = in_progress(store)
+        counts = self.in_progress(store)
         found = ((scope[1], self.obstacle(scope, now_ms, counts[scope])) for scope in self.scopes)
         return sorted({"group " * bool(group) + obstacle for group, obstacle in found if obstacle})
 
     def allowed(self, store, now_ms):
         """Returns the queues that certainly have a ready message which no limit holds back."""
-        counts = in_progress(store)
+        counts = self.in_progress(store)
         settled = [scope for scope in self.scopes if now_ms >= self.settled_ms[scope]]
         is_open = {scope for scope in settled if not self.obstacle(scope, now_ms, counts[scope])}
         ready = {(each.queue, each.group) for _, each in store.messages.items() if each.state == READY}
         return sorted({queue for queue, _ in ready & is_open if (queue, "") in is_open})
 
-
-def in_progress(store):
-    """Returns the number of messages that count towards the concurrency of each scope."""
-    counts = defaultdict(int)
-    for _, message in store.messages.items():
-        counts[message.queue, ""] += message.state == IN_FLIGHT
-        if message.group:
-            is_retried = message.state == DELAYED and message.receipt > 0
-            counts[message.queue, message.group] += message.state == IN_FLIGHT or is_retried
-    return counts
+    def in_progress(self, store):
+        """Returns the number of messages that count towards the concurrency of each scope."""
+        counts = defaultdict(int)
+        for _, message in store.messages.items():
+            counts[message.queue, ""] += message.state == IN_FLIGHT
+            if message.group:
+                scope, is_retried = (message.queue, message.group), message.state == DELAYED and message.receipt > 0
+                takes_place = is_retried and (store.version < UNORDERED_GROUPS_SINCE or self.limit(scope)[0] == 1)
+                counts[scope] += message.state == IN_FLIGHT or takes_place
+        return counts

@@ -132,6 +132,7 @@ class ReferenceQueues:
             "failure": (),
             "headers": command.headers,
             "source": "",
+            "is_dead_letter": False,
             "first_ms": 0,
             "unanswered": 0,
         }
@@ -183,7 +184,7 @@ class ReferenceQueues:
     def on_deq_set(self, now_ms: int, command: commands.DequeueFromSet) -> dict[str, Any]:
         out, groups = [], []
         while len(out) < command.max:
-            message = self._next_of_set(now_ms, command) or self._next_in(now_ms, groups)
+            message = self._next_of_set(now_ms, command) or self._next_in(now_ms, groups, not command.names)
             if message is None:
                 break
             out.append(self._deliver(now_ms, command, message, groups))
@@ -197,9 +198,10 @@ class ReferenceQueues:
             name for name in self.settings if name.startswith(command.key) and name not in failed
         ]
         for name in names if command.is_strict else sorted(names, key=lambda each: (self.turns.get(each, 0), each)):
-            if self._ready(name) and not self.settings[name]["paused"]:
+            ready = [m for m in self._ready(name) if command.names or not m["is_dead_letter"]]
+            if ready and not self.settings[name]["paused"]:
                 self.turns[name] = self.last_turn = self.last_turn + 1
-                if message := self._next_ready(now_ms, name):
+                if message := self._next_ready(now_ms, name, not command.names):
                     return message
         return None
 
@@ -285,10 +287,10 @@ class ReferenceQueues:
         message, refusal = self._current(command)
         if refusal:
             return refusal
-        if message["cancelled"]:
-            return {"ok": False, "reason": "message_cancelled"}
         visibility_ms = command.visibility_ms or self.settings[message["queue"]]["visibility_ms"]
         message["due"] = now_ms + visibility_ms
+        if message["cancelled"]:
+            return {"ok": False, "reason": "message_cancelled"}
         return {"ok": True, "expires_in_s": visibility_ms / 1000}
 
     def on_reject(self, now_ms: int, command: commands.Reject) -> dict[str, Any]:
@@ -350,7 +352,7 @@ class ReferenceQueues:
         dead = [m for m in self.messages if m["queue"] == command.queue and m["state"] == "dead"]
         dead = [m for m in dead if not command.ids or m["id"] in command.ids]
         result = {"ok": True, "moved": len(dead), "more": False, "before_id": self.next_id}
-        fresh = {"receipt": 0, "deliveries": 0, "failure": (), "expires": 0, "first_ms": 0}
+        fresh = {"receipt": 0, "deliveries": 0, "failure": (), "expires": 0, "first_ms": 0, "is_dead_letter": False}
         for moved, message in enumerate(sorted(dead, key=lambda m: m["id"])):
             if limit := self._exceeded_limit(message | fresh):
                 return result | {"moved": moved, "limit": limit}
@@ -430,8 +432,8 @@ class ReferenceQueues:
         if failed != source and not sources:
             self._tell(failed)
 
-    def _next_ready(self, now_ms: int, queue: str) -> dict[str, Any] | None:
-        for message in self._ready(queue):
+    def _next_ready(self, now_ms: int, queue: str, is_prefix: bool = False) -> dict[str, Any] | None:
+        for message in [m for m in self._ready(queue) if not (is_prefix and m["is_dead_letter"])]:
             if self.settings[queue]["paused"]:
                 return None
             if not self._is_expired(now_ms, message):
@@ -439,11 +441,15 @@ class ReferenceQueues:
             self._drop(message)
         return None
 
-    def _next_in(self, now_ms: int, groups: list[tuple[str, str]]) -> dict[str, Any] | None:
+    def _next_in(self, now_ms: int, groups: list[tuple[str, str]], is_prefix: bool = False) -> dict[str, Any] | None:
         """Returns the next message of one of `groups`, which are tried in round-robin order."""
         while groups:
             waiting = self._waiting(*groups.pop(0))
-            if waiting and not self._is_expired(now_ms, waiting[0]):
+            if (
+                waiting
+                and not self._is_expired(now_ms, waiting[0])
+                and not (is_prefix and waiting[0]["is_dead_letter"])
+            ):
                 return waiting[0]
         return None
 
@@ -496,7 +502,7 @@ class ReferenceQueues:
         queue = message["queue"]
         to = self.settings[queue]["dead_letter_queue"]
         anew = {"first_ms": 0, "receipt": 0, "deliveries": 0}
-        moved = {**message, **anew, "queue": to, "source": queue}
+        moved = {**message, **anew, "queue": to, "source": queue, "is_dead_letter": True}
         if to in self.settings and to != queue and not self._exceeded_limit(moved) and not self._is_stopped(to):
             message.update(moved, expires=0, arrived=now_ms)
             self._requeue(message)

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from mufakat_server.services.base.replicated.versions import OWN_BUCKETS_SINCE
 from mufakat_server.services.queue.admission import capacity
 from mufakat_server.services.queue.delivery import group_turns
 from mufakat_server.services.queue.inspection import queries
@@ -11,16 +12,20 @@ from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import machine
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
+    AckThen,
     Cancel,
     Configure,
     ConfigureGroup,
     Delete,
     Dequeue,
     Enqueue,
+    Extend,
+    GiveBack,
     Nack,
     Pop,
+    Reject,
 )
-from mufakat_server.services.queue.replicated.limits import BUCKET_CHECK_MS, FORGET_EVERY_MS, IDLE_MS
+from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, IDLE_MS
 from tests.helpers import eventually
 
 DAY_MS = 86_400_000
@@ -92,15 +97,72 @@ def test_messages_of_a_paused_group_expire(queue):
     assert queue.machine.store.queues["q"].counters.expired == 3
 
 
-def test_buckets_are_forgotten_after_their_rate_is_removed(queue):
+@pytest.mark.parametrize("change", [Configure("q", group_per_second=0), Configure("q", group_per_second=1_000), None])
+def test_buckets_end_with_their_rate_in_bounded_steps(queue, monkeypatch, change):
+    """None stands for a rate that was removed before the raise of the log version."""
+    monkeypatch.setattr(machine, "DUE_ALONE_MAX", 2)
+    queue.version = OWN_BUCKETS_SINCE - (change is None)
     queue(Configure("q", group_per_second=1 / 86_400))
+    fill(queue, "abcde")
+    taken(queue)
+
+    queue(change or Configure("q", group_per_second=0), 1_000)
+    queue.raise_to(OWN_BUCKETS_SINCE) if change is None else queue.advance(0)
+    left = []
+    while queue.machine.next_due_ms() <= queue.time_ms:
+        queue = queue.restored()
+        queue.advance(0)
+        left.append(queue.machine.store.dispatcher.usage.bucket_bytes // 301)
+
+    assert left == [3, 1, 0][change is not None :]
+
+
+def test_bucket_ends_with_the_rate_of_its_exception(queue):
+    queue(ConfigureGroup("q", "a", per_second=1 / 86_400))
     fill(queue, "a")
     queue(Pop("q"))
 
-    queue(Configure("q", group_per_second=0))
-    queue.advance(BUCKET_CHECK_MS)
+    queue(ConfigureGroup("q", "a", reset=True))
 
     assert queue.machine.used()["memory_bytes_max"] == 0
+
+
+@pytest.mark.parametrize(("max_bytes", "named"), [(100_000, "`max_bytes`"), (None, "`memory_bytes_max`")])
+def test_buckets_stop_only_their_own_queue(queue, max_bytes, named):
+    queue.machine.limits.set((("memory_bytes_max", 1 << 20),))
+    queue(Configure("q", group_per_second=1 / 86_400, max_bytes=max_bytes))
+
+    for user in range(4_000):
+        if not (result := queue(Enqueue("q", b"1", group=str(user))))["ok"]:
+            break
+        queue(Pop("q"))
+
+    assert named in result["detail"] and "rates and holds" in result["detail"]
+    assert capacity.largest_queue(queue.machine.store, "memory_bytes_max") == "q"
+    assert queue(Enqueue("other", b"1" * 400))["ok"]
+
+
+def test_job_in_a_full_queue_can_replace_itself_although_it_has_added_a_bucket(queue):
+    queue(Configure("q", group_per_second=1, max_bytes=600))
+    fill(queue, "a")
+    taken(queue)
+
+    assert queue(AckThen(1, None, (("q", b"a", 0, 0, 0),)))["ok"]
+
+
+@pytest.mark.parametrize(
+    "end", [Ack(1), Nack(1), Reject(1), GiveBack(((1, "1"),), seen=True)], ids=lambda each: each.OP
+)
+def test_cancelled_job_keeps_its_place_until_it_is_settled(queue, end):
+    queue(Configure("q", concurrency=1))
+    fill(queue, "ab")
+    queue(Dequeue("q", visibility_ms=1_000))
+    queue(Cancel((1,)))
+
+    assert queue(Extend(1, "1", 60_000), 900) == {"ok": False, "reason": "message_cancelled"}
+    assert taken(queue, after_ms=59_000) == ""
+    queue(end)
+    assert (taken(queue), len(queue.machine.store.messages)) == ("b", 1)
 
 
 def test_replica_that_is_restored_after_a_new_group_limit_agrees(queue, monkeypatch):

@@ -123,7 +123,7 @@ def by_search(store, members):
     queues = [
         store.queues[name]
         for name in names
-        if name in store.queues and store.dispatcher.available(store.queues[name]) > 0
+        if name in store.queues and store.dispatcher.available(store.queues[name], not members.names) > 0
     ]
     return queues if members.is_strict else sorted(queues, key=lambda each: (each.turn, each.name))
 
