@@ -194,6 +194,9 @@ class Host(Generic[StateMachineT]):
             lookups=state.lookups,
         )
         watch_links(options.metrics, lambda: {peer: link.connected for peer, link in peers.links.items()})
+        options.metrics.mufakat_peer_too_old.watch(
+            lambda: [((peer,), link.version.refused is not None) for peer, link in peers.links.items()]
+        )
         options.metrics.mufakat_partitioned.watch(lambda: [((), peers.partition.is_active)])
         failed = state.lookups.failed
         options.metrics.mufakat_failed_lookups_total.watch(lambda: [((host,), failed[host]) for host in failed])

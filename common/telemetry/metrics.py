@@ -88,6 +88,7 @@ class Metrics:
 
     mufakat_membership = GaugeFamily("Membership of this node: 0 not a member, 1 learner, 2 voter", "group")
     mufakat_log_version = GaugeFamily("Log version of the group, which all its members support", "group")
+    mufakat_log_version_needed = GaugeFamily("Lowest log version at which this node serves the group", "group")
     mufakat_read_lease_valid = GaugeFamily("1 while this node may serve reads from its own memory", "group")
     mufakat_read_lease_seconds = GaugeFamily("Longest duration of a read lease that the group allows now", "group")
     mufakat_snapshots_sent_total = CounterFamily("Complete snapshots that this node sent to members", "group")
@@ -110,6 +111,7 @@ class Metrics:
     mufakat_blocked_step_downs_total = CounterFamily("Times that this leader left because of blocked links", "group")
     mufakat_sick = GaugeFamily("1 for each member that this node finds sick, which may be itself", "member", "cause")
     mufakat_peer_connected = GaugeFamily("1 while this node has a connection to the peer", "peer")
+    mufakat_peer_too_old = GaugeFamily("1 while this node refuses the peer because its release is too old", "peer")
     mufakat_partitioned = GaugeFamily("1 while this node is cut off from its peers on request")
     mufakat_peer_round_trip_seconds = HistogramFamily("Time from sending a message to the peer to its reply", "peer")
     mufakat_peer_messages_dropped_total = CounterFamily(

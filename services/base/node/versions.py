@@ -46,9 +46,10 @@ async def raise_versions(node: Replica, admin: Administration) -> None:
 
 
 def watch_versions(metrics: Metrics, nodes: Mapping[str, Replica]) -> None:
-    """Registers a metric for the log version of each group. Each scrape reads the versions from `nodes`."""
+    """Registers the metrics for each group's log version and floor. Each scrape reads the versions from `nodes`."""
 
     def rows() -> Iterable[Row]:
         return [((group,), node.machine.version) for group, node in nodes.items()]
 
     metrics.mufakat_log_version.watch(rows)
+    metrics.mufakat_log_version_needed.watch(lambda: [((name,), node.machine.floor) for name, node in nodes.items()])
