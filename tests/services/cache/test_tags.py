@@ -69,7 +69,7 @@ async def test_no_node_serves_a_line_that_is_not_swept_yet(cluster, monkeypatch)
 
 @pytest.mark.parametrize(("exact", "most", "count"), [(True, 9, 1), (True, 3, 4), (False, 9, 4)])
 def test_exact_count_omits_expired_and_already_invalidated_lines(monkeypatch, exact, most, count):
-    """The count is inexact if the tag has too many lines, or if older nodes do not support `exact`."""
+    """The count is inexact if the tag has too many lines, or if a stored entry lacks `exact`."""
     monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 0)
     monkeypatch.setattr(expiry_and_invalidation, "COUNTED_MAX", most)
     log = Log()

@@ -5,10 +5,9 @@ import random
 
 import pytest
 
-from mufakat_server.services.compat.lock import Version0LockMachine
 from mufakat_server.services.lock.replicated import graph_view, wait_lists
 from tests.services.lock.comparison import Comparison, crowded
-from tests.services.lock.driver import Driver, in_line
+from tests.services.lock.driver import in_line
 from tests.services.lock.reference_model import ReferenceLocks
 
 OWNERS, KEYS = "abcdef", ("k1", "k2", "k3")
@@ -148,14 +147,6 @@ def test_search_that_reaches_its_scan_limit_reports_truncation(driver, monkeypat
 
     assert 5 < len(names(shown)) < 30
     assert shown["left_out"]
-
-
-def test_graph_around_a_waiting_owner_works_in_log_version_0():
-    driver = Driver(Version0LockMachine())
-    driver.acquire("a")
-    driver.wait("b")
-
-    assert names(driver.machine.around("", "b", 10), "owner") == ["a", "b"]
 
 
 class TestOverHttp:

@@ -300,7 +300,7 @@ def test_tokens_keep_increasing_after_a_restore_without_holds(driver):
 
 @pytest.mark.parametrize(("period", "lengths"), [("", [3, 9, 11]), ("today", [3, 10, 11])])
 def test_records_without_a_period_or_slots_keep_the_old_format(driver, period, lengths):
-    """Nodes of earlier releases must be able to read them."""
+    """Replicas of all releases must write equal snapshots."""
     driver.acquire("a", ttl_ms=50, period=period)
     driver.wait("b")
 

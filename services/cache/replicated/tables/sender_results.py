@@ -1,8 +1,8 @@
 """Detects duplicates of a `ConditionalWrite` (an atomic write of several keys), so that it can be retried safely.
 
-A *sender* is an object in a node that proposes the writes of Redis clients. It numbers its writes, and sends the
-next write only after it knows the outcome of the previous one. So it is enough to store each sender's last number
-and result. Section 6.3 of Ongaro's dissertation calls this a session. Only log version 8 has senders.
+A *sender* appears only in stored entries of log version 8. It has numbered its writes, and has sent the next write
+only after it knew the outcome of the previous one. So it is enough to store each sender's last number and result.
+Section 6.3 of Ongaro's dissertation calls this a session.
 """
 
 from collections import OrderedDict

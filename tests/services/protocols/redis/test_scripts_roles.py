@@ -52,7 +52,7 @@ async def test_node_without_scripts_rejects_each_use_by_its_clients(redis, monke
 
 @pytest.mark.parametrize("words", [words for words in USES if "_ro" not in words[0].lower()], ids=repr)
 async def test_leader_without_scripts_runs_none_for_other_nodes(redis, other, words):
-    """The other node may have an older release, or may not have been restarted with the setting yet."""
+    """The other node may not have been restarted with the setting yet."""
     await other("SCRIPT", "LOAD", TEXT)
     allow(redis, "none", "node1")
 
