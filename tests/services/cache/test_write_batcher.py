@@ -107,6 +107,7 @@ async def test_requests_on_one_stream_are_applied_in_order(cluster, seed, under_
 
     await asyncio.gather(*(cluster.post(f"/cache/{way}", body) for way, body in asked))
 
+    cluster.log.way = None
     items = (await cluster.post("/cache/mget", {"keys": list("abc")}))["items"]
     assert {each["key"]: each["val"] for each in items if each["hit"]} == values
 
