@@ -15,8 +15,8 @@ from tests.library.scripted import STALE, concurrently, first_of, given, scripte
 
 CANCELLED = {"ok": False, "reason": "message_cancelled"}
 VISIBILITY_S = 3
-#: The time for which a cancelled job continues.
-LINGER_S = 1.5
+#: A cancelled job continues for several visibility timeouts.
+LINGER_S = 10
 #: The simulated time from the end of a job to the start of the next one is below this.
 SLACK_S = 0.1
 
