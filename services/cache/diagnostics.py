@@ -101,7 +101,7 @@ async def largest(call: Call[CacheMachine], body: LargestQuery) -> LargestKeys:
     return LargestKeys(largest=found, scanned=scanned, next=None)
 
 
-@operations.answers("cache.slowlog", get("/cache/slowlog"), names=NO_NAMES, example={"limit": 10})
+@operations.answers("cache.slowlog", get("/cache/slowlog"), names=NO_NAMES, refuses=READ, example={"limit": 10})
 async def slowlog(call: Call, body: SlowLogQuery) -> SlowLog:
     """List the slow Redis commands of this node's clients, newest first.
 
