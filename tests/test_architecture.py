@@ -451,7 +451,7 @@ def test_no_test_module_is_imported():
 
 def test_services_propose_commands_through_one_function():
     """That function rejects commands that some member does not support. Only the command that raises the log
-    version bypasses it (services/base/node/versions.py)."""
+    version (services/base/node/versions.py) and the entries of the Redis writer bypass it."""
     services = modules_in("services")
     attributes = [(module, node.attr) for module, node in walk(services) if isinstance(node, ast.Attribute)]
 
@@ -459,7 +459,7 @@ def test_services_propose_commands_through_one_function():
     encoding = {module for module in services if any(name.endswith(".encode_command") for name in names(module))}
 
     assert proposing == {"services.base.replicated.envelope"}
-    # These modules need the size of a command. Its bytes still go through the envelope, which checks the version.
+    # These modules need the size of a command. The Redis writer uses only commands and fields of the floor.
     writes = "services.protocols.redis.writes"
     sized = {"services.cache.replicated.uploads", f"{writes}.writer", f"{writes}.long_write"}
     assert encoding == {"services.base.node.versions", *sized}

@@ -69,12 +69,6 @@ def append_as_leader(node: "LeaderReplica[Any]", command: Command) -> None:
     node.leader_log.append_and_open(encode_command(command))
 
 
-def append_encoded(node: "LeaderReplica[Any]", data: bytes, version: int, asker: str) -> int:
-    """Appends an encoded command of this log version. See `LeaderLog.append`."""
-    assert version <= node.machine.version
-    return node.leader_log.append(data, asker)
-
-
 def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:

@@ -7,7 +7,8 @@ feature is used only after all members of the group support it. The rules are:
 - A command declares its own version, and those of its later fields (`Command`). A rule has a constant below.
 - The effect of a command never changes. Different behaviour needs a new command.
 - A version is frozen once it has landed, because users install from git. The next change gets the next number.
-- All commands are proposed through `services.base.replicated.envelope`, which checks their versions.
+- Commands are proposed through `services.base.replicated.envelope`, which checks their versions. Only the leader's
+  writer of Redis commands appends its own entries, which use nothing above the floor.
 """
 
 from collections.abc import Iterable, Iterator
@@ -35,9 +36,7 @@ KNOWN = 21
 
 # Version 4. Queue: `GiveBack.due_ms`. Cache: `Invalidate.exact`.
 
-# Version 5.
-#: The lowest version to which a log of version 0 can be raised. Older releases cannot convert a version 0 state.
-AFTER_VERSION_0 = 5
+# Version 5. A state of version 0 can be converted.
 
 # Version 6. Cache: `ConditionalWrite`.
 
@@ -45,8 +44,7 @@ AFTER_VERSION_0 = 5
 # Queue: `Cancel`, `AckThen`, `Schedule`, `Unschedule`, `Fire`, `Move`, `MoveOn`, `CancelMove`, `Dequeue.several`,
 # `Dequeue.wall_ms`, `Nack.reason`, `Reject.reason`, `EnqueueBatch.begins`; the fields of `Configure` from `retry_ms`
 # on; message groups, `dedup_id` and headers of `Enqueue`.
-#: An entry may batch several commands.
-BATCH_SINCE = 7
+# An entry may batch several commands.
 #: Lock: the deadlock search is skipped if no cycle is possible. Before, a search that is too long rejects a request.
 FEWER_SEARCHES_SINCE = 7
 #: Queue: a dead letter records its last failure.
@@ -77,10 +75,10 @@ REMOVALS_SINCE = 8
 # `Schedule.dedup_id`. Cache: `SetClocks`, `SetEviction`, `SetKeyEvents`, `Piece`, `Joined`, `BeginLarge`,
 # `StagePart`, `DecideLarge`, `SettleLarge`; messages of the kind `KEY_EVENT`; the fields of `ConditionalWrite` from
 # `missing` on. Raft: beacons (`raft.messaging.queries`).
+# A record of a snapshot may have any size. Cache: the leader runs the Redis writes of all nodes, and releases
+# responses in log order. A timed hash, and the time of a consumer's last delivery, may be stored.
 #: Evicted idempotency keys are archived. Before, they are forgotten.
 ARCHIVE_SINCE = 9
-#: A record of a snapshot may have any size.
-SPLIT_RECORDS_SINCE = 9
 #: Queue: `message_ttl` and the waiting time exclude the initial delay, and `dead_ttl` counts from the failure.
 #: Before, all three count from the enqueue.
 AGES_SINCE = 9
@@ -90,18 +88,10 @@ HASHED_IDS_SINCE = 9
 SCOPE_SINCE = 9
 #: Queue: a redrive respects the limits of the queue, and requeues each dead letter at most once.
 LIMITED_REDRIVE_SINCE = 9
-#: Cache: every possible leader releases responses in log order (docs/internals/coherence.md).
-ORDERED_SINCE = 9
 #: Cache: key tags are invalidated. Before, they are ordinary tags.
 KEY_TAGS_SINCE = 9
 #: Cache: eviction policies, the categories `PERMANENT` and `CLAIMED`, and the rules of `admission`.
 POLICIES_SINCE = 9
-#: Cache: a command may be larger than one log entry.
-LARGE_REQUESTS_SINCE = 9
-#: Cache: a timed hash, and the time of a consumer's last delivery, may be stored.
-TIMES_SINCE = 9
-#: Cache: the leader runs the Redis writes of all nodes.
-ONE_WRITER_SINCE = 9
 
 # Version 10.
 #: Idempotency keys with an outdated scope are rejected (`key_scopes`).

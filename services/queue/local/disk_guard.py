@@ -39,7 +39,7 @@ class DiskGuard:
         return min(self.reports, default=None)
 
     def on_measured(self, is_short: bool) -> None:
-        self._is_short = is_short and ReportDisk.SINCE <= self._node.machine.version < REPORTS_SINCE
+        self._is_short = is_short and self._node.machine.version < REPORTS_SINCE
         if self._is_report_due() and not self._is_reporting:
             self._is_reporting = True
             self._context.background.start("report the disk space", self._report())

@@ -3,7 +3,8 @@
 from typing import Any
 
 from mufakat_server.services.base.replicated.envelope import encode_command, join_commands, propose
-from mufakat_server.services.base.replicated.versions import BATCH_SINCE, RaiseVersion
+from mufakat_server.services.base.replicated.floor import FLOOR
+from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease, Release
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
 from tests.services.base.version_tools import Node
@@ -32,23 +33,23 @@ class Sharer(Node):
         self.proposed.append(shares)
 
 
-async def test_only_cheap_commands_are_batched_and_only_after_the_version_is_raised():
+async def test_only_cheap_commands_are_batched():
     log = Log("lock")
     node = Sharer(log.machine)
-    for version in (BATCH_SINCE - 1, BATCH_SINCE):
-        log(RaiseVersion(version))
-        await propose(node, Acquire("k", "a"))
-        await propose(node, Acquire("k", "b", wait_ms=9, waiter="1"))
-        await propose(node, ForceRelease("k"))
+    log(RaiseVersion(FLOOR))
 
-    assert node.proposed == [False, False, False, True, False, False]
+    await propose(node, Acquire("k", "a"))
+    await propose(node, Acquire("k", "b", wait_ms=9, waiter="1"))
+    await propose(node, ForceRelease("k"))
+
+    assert node.proposed == [True, False, False]
 
 
 async def test_a_release_with_a_long_wait_list_gets_its_own_entry(monkeypatch):
     """One entry that releases eight locks with 10,000 waiting readers each would block a node for over a second."""
     monkeypatch.setattr("mufakat_server.services.lock.replicated.machine.SHORT_WAIT_LIST", 2)
     log = Log("lock")
-    log(RaiseVersion(BATCH_SINCE))
+    log(RaiseVersion(FLOOR))
     log(Acquire("k", "a"))
     node = Sharer(log.machine)
     for reader in "bcd":

@@ -79,7 +79,7 @@ class SharingDriver:
 
 
 async def try_propose(node: Any, command: SetSharing | MarkUsed) -> None:
-    if node.machine.has_state and node.machine.version >= command.SINCE:
+    if node.machine.has_state:
         with suppress(RaftError):
             await propose(node, command)
 

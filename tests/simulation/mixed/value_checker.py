@@ -22,7 +22,7 @@ class Value:
     #: When the client received its fill lease. That read has announced the value's key tag.
     leased_us: float = inf
     is_rejected: bool = False
-    #: True if that read has also announced writes, and the log version supported that.
+    #: True if that read has also announced writes.
     is_guarded: bool = False
 
 

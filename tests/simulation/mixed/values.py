@@ -13,7 +13,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from mufakat_server.services.base.replicated.versions import ANNOUNCED_WRITES_SINCE
 from mufakat_server.services.cache.replicated.tables.key_tags import WRITES, key_tag
 from tests.services.protocols.redis.tools import Refused
 from tests.simulation.clients.client import NotDone, Unknown
@@ -73,13 +72,12 @@ class ValueUser(MixedClient):
         """Computes a missing value under a fill lease. Sometimes something is invalidated meanwhile."""
         key, tags, asked_us = self.random.choice(VIEWS), self._any_tags(), self.now_us
         announces_writes = self.workload.mix.announces_writes
-        is_guarded = announces_writes and self.workload.replicas.version >= ANNOUNCED_WRITES_SINCE
         claim = self.new_key() + WRITES * announces_writes + tags[-1]
         told = await self.ask("/cache/get", {"key": key, "lease_ttl": LEASE_S}, key=claim)
         self._on_read(key, asked_us, told)
         if "lease" not in told:
             return
-        value = Value(key, tags, self.now_us, is_guarded=is_guarded)
+        value = Value(key, tags, self.now_us, is_guarded=announces_writes)
         await asyncio.sleep(self.random.random() * COMPUTE_S)
         if self.random.random() < 0.4:
             await self.random.choice((self._invalidate, self._change, self._flush))()

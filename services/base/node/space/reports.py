@@ -108,7 +108,7 @@ class GroupReports:
         if node.leader_log.last_index() < self.decision.wanted_index:
             with suppress(ProposalRefused):
                 node.leader_log.advance_time()
-        if node.machine.version >= SetRoom.SINCE and not self._is_proposing and (command := self._change(own)):
+        if not self._is_proposing and (command := self._change(own)):
             self._is_proposing = True
             self._context.background.start("set the room", self._propose(command))
 

@@ -29,12 +29,13 @@ EARLIER_ENTRIES = 100
 SNAPSHOT_EVERY = 150
 #: Scripted logs have large states, so a long run of the same command gets a digest only at this interval.
 SCRIPT_DIGEST_EVERY = 100
+#: From this log version on, an entry may batch several commands.
+BATCH_VERSION = 7
 #: Limits that all groups have, with values that are low enough to be reached.
 COMMON_LIMITS = {"idempotency_keys_max": (3,), "idempotency_bytes_max": (2_000,)}
 #: Today's name -> the name in the releases up to `34a1b20`, which have no package `mufakat_server`.
 OLD_NAMES = {
     "services.operations.catalogue": "services.catalogue",
-    "BATCH_SINCE": "SHARED_SINCE",
     "can_batch": "may_share",
 }
 
@@ -166,7 +167,7 @@ class Recorder:
         return kind(**{name: with_tuples(asked.fields[name]) for name in names})
 
     def _shares(self) -> bool:
-        return bool(self.machine.version >= getattr(self._envelope, release_name("BATCH_SINCE"), sys.maxsize))
+        return bool(self.machine.version >= BATCH_VERSION)
 
     def _may_share(self, asked: Request) -> bool:
         return self._shares() and getattr(self.machine.inner, release_name("can_batch"))(self._command(asked))
