@@ -1,16 +1,19 @@
-"""Backward compatibility tests: client programs written against a release, with the results that they got.
+"""Backward compatibility tests: client programs written against the last release, with the results that they got.
 
-    a6f0564/
-        locks.py      uses all lock features of this release
-        locks.json    the results that the program got from the release
-        lists.json    the public interface of the release: requests, Python names, commands, settings, compose files
+    eca1a505/
+        api/locks.py      uses the lock features of this release
+        api/locks.json    the results that the program got from the release
+        lists.json        the release's public interface: requests, Python names, commands, settings, compose files
 
 `test_programs` runs the programs against the current version, mostly in a simulation, and expects the same results.
 New fields are ignored. `corrected` lists the intentional differences.
 
-Never change the behaviour of a program: it represents code that users have. Programs for the features since the
-newest release go in `unreleased/`. After a release, name that directory after its commit, and add the name to
-`tests.released.RELEASES`. Then record the results with a checkout of that release::
+Between releases, do not change the behaviour of a program: it represents code that users have. Programs for newer
+features go in `unreleased/`, which has the same layout. After a release:
 
-    python -m tests.released.programs.record a6f0564 CHECKOUT
+1. Add its commit to `tests.released.RELEASES`, and rename the directory after that commit.
+2. Move the programs of `unreleased/` into it, and delete the calls that the manual no longer shows.
+3. Empty the lists in `corrected`, and record the results with a checkout of the release::
+
+    python -m tests.released.programs.record COMMIT CHECKOUT
 """

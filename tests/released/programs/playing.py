@@ -1,6 +1,6 @@
 """Finds and runs the compatibility programs.
 
-This module also runs with the code of earlier releases, so it may only import modules that every release has.
+This module also runs with the code of the recorded release, so it may only import modules that this release has.
 """
 
 from __future__ import annotations
@@ -19,15 +19,18 @@ from tests.released.programs.told import Line, Told
 FOLDER = Path(__file__).parent
 
 
-def programs_of(release: str) -> list[ModuleType]:
-    """Returns the programs of a release, in the order in which they run on a shared cluster."""
-    package = import_module(f"tests.released.programs.{release}")
-    return [import_module(f"{package.__name__}.{name}") for name in package.PROGRAMS]
+def folders_of(release: str) -> dict[str, list[ModuleType]]:
+    """Returns the programs of each folder of a release, in the order in which they run on their shared cluster."""
+    package = import_module(f"{__package__}.{release}")
+    return {
+        folder: [import_module(f"{package.__name__}.{folder}.{name}") for name in names]
+        for folder, names in package.PROGRAMS.items()
+    }
 
 
 def name_of(program: ModuleType) -> str:
-    """Returns a name such as `a6f0564.locks`."""
-    return ".".join(program.__name__.split(".")[-2:])
+    """Returns a name such as `eca1a505.api.locks`."""
+    return program.__name__.removeprefix(f"{__package__}.")
 
 
 def recording_of(program: ModuleType) -> Path:
@@ -55,7 +58,7 @@ async def _wait_settled(addresses: list[str]) -> None:
             while True:
                 async with session.get(f"{address}/readyz") as ready, session.get(f"{address}/status") as answer:
                     groups = (await answer.json())["groups"].values()
-                if ready.status == 200 and all(group.get("version") == group.get("known") for group in groups):
+                if ready.status == 200 and all(group["version"] == group["known"] for group in groups):
                     break
                 await asyncio.sleep(0.05)
 

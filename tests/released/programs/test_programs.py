@@ -1,4 +1,4 @@
-"""Tests that programs written against earlier releases get the same results from the current version."""
+"""Tests that programs written against the last release get the same results from the current version."""
 
 import json
 import multiprocessing
@@ -19,18 +19,18 @@ from mufakat.testing import simulated_cluster
 from mufakat_cli.commands import AllCommands, installed_server
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.protocols.http.openapi.document import document
-from tests import released
 from tests.cluster.tools import free_port_offset
+from tests.released import NEWEST
 from tests.released.programs import lists
-from tests.released.programs.corrected import CORRECTED, CORRECTED_SETTINGS, NEED_EARLIER_EVICTION, UNUSED
+from tests.released.programs.corrected import CORRECTED, CORRECTED_SETTINGS, NEED_EARLIER_EVICTION
 from tests.released.programs.forked import Forked
 from tests.released.programs.playing import (
     FOLDER,
+    folders_of,
     name_of,
     needs_only_a_loop,
     play,
     play_alone,
-    programs_of,
     recording_of,
 )
 from tests.released.programs.shell import Shell
@@ -39,15 +39,16 @@ from tests.released.programs.using import unused
 from tests.tiers import needs_theine
 
 #: Users install from git, so the features since the newest release must keep working too, if they have programs.
-RELEASES = (*released.RELEASES, *(path.parent.name for path in FOLDER.glob("unreleased/__init__.py")))
-PROGRAMS = [program for release in RELEASES for program in programs_of(release)]
+RELEASES = (NEWEST, *(path.parent.name for path in FOLDER.glob("unreleased/__init__.py")))
+FOLDERS = {f"{release}.{name}": each for release in RELEASES for name, each in folders_of(release).items()}
+PROGRAMS = [program for programs in FOLDERS.values() for program in programs]
 ALONE = [program for program in PROGRAMS if needs_only_a_loop(program)]
 #: This program sets the policy `w-tinylfu`.
-MARKS = {"a6f0564.settings": needs_theine}
+MARKS = {f"{NEWEST}.settings.sources": needs_theine}
 BESIDE_PROCESSES = [
-    pytest.param(release, program, id=name_of(program), marks=MARKS.get(name_of(program), ()))
-    for release in RELEASES
-    for program in programs_of(release)
+    pytest.param(folder, program, id=name_of(program), marks=MARKS.get(name_of(program), ()))
+    for folder, programs in FOLDERS.items()
+    for program in programs
     if program not in ALONE
 ]
 ROOT = Path(__file__).parents[3]
@@ -91,15 +92,15 @@ def test_async_program_gets_the_recorded_results(program: ModuleType) -> None:
 
 
 @pytest.fixture(scope="module")
-def make_shell(release: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Shell]]:
-    """The programs of one release share a cluster, as they did during the recording."""
-    make = partial(Shell, tmp_path_factory.mktemp(release), free_port_offset("combined"), Forked())
+def make_shell(folder: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Shell]]:
+    """The programs of one folder share a cluster, as they did during the recording."""
+    make = partial(Shell, tmp_path_factory.mktemp(folder), free_port_offset("combined"), Forked())
     with make().cluster():
         yield make
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize(("release", "program"), BESIDE_PROCESSES, scope="module")
+@pytest.mark.parametrize(("folder", "program"), BESIDE_PROCESSES, scope="module")
 @pytest.mark.long
 def test_program_on_real_nodes_gets_recorded_results(program: ModuleType, make_shell: Callable[[], Shell]) -> None:
     if not hasattr(program, "Celery"):
@@ -116,7 +117,7 @@ def play_by_name(name: str, shell: Shell) -> list[Line]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("release", RELEASES)
-def test_public_interface_of_each_release_still_exists(release: str) -> None:
+def test_public_interface_of_the_release_still_exists(release: str) -> None:
     then = dict(read(FOLDER / release / "lists.json"))
     commands = AllCommands(installed_server())
 
@@ -134,19 +135,15 @@ def test_public_interface_of_each_release_still_exists(release: str) -> None:
 
 
 def test_programs_cover_the_whole_public_interface() -> None:
-    """The newest release defines the interface. Its programs only use new features, so older programs count too."""
-    releases = RELEASES[RELEASES.index("a6f0564") :]
-    offered = dict(read(FOLDER / releases[-1] / "lists.json"))
-    lines = [line for each in releases for program in programs_of(each) for line in read(recording_of(program))]
-    later = [name for each in releases[1:] for name in import_module(f"tests.released.programs.{each}").UNUSED]
+    offered = dict(read(FOLDER / RELEASES[-1] / "lists.json"))
+    lines = [line for program in PROGRAMS for line in read(recording_of(program))]
+    known = [name for each in RELEASES for name in import_module(f"tests.released.programs.{each}").UNUSED]
 
-    check(unused(offered, lines, [FOLDER / each for each in releases]), [*UNUSED, *later])
+    check(unused(offered, lines, [FOLDER / each for each in RELEASES]), known)
 
 
-def test_the_redis_programs_send_every_command_of_the_newest_release() -> None:
+def test_the_redis_programs_send_every_command_of_the_release() -> None:
     """The first record has the command names that `COMMAND` returned."""
-    recordings = [read(FOLDER / each / "redis_protocol.json") for each in RELEASES[RELEASES.index("34a1b20") :]]
-    _, listed = recordings[-1][0]
-    sent = [line for recording in recordings for line in recording[1:]]
+    (_, listed), *sent = (line for each in FOLDERS[f"{NEWEST}.redis_protocol"] for line in read(recording_of(each)))
 
     assert set() == {name[1:].upper() for name in listed} - {what.removeprefix("~").split()[0] for what, _ in sent}

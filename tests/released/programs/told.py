@@ -20,12 +20,13 @@ KINDS = ANY, NUMBER, TEXT, TRUTH = "(any)", "(number)", "(text)", "(truth)"
 
 #: Fields that differ between clusters.
 VARY = {
-    "began", "bytes", "cluster", "detail", "duplicates", "hash", "highest_token", "last_due", "leader", "lease",
-    "move_id", "msg_id", "msg_ids", "next_due", "position", "previous_version", "receipt", "token", "version",
+    "began", "bytes", "detail", "duplicates", "fill", "hash", "highest_token", "last_due", "leader", "lease",
+    "move_id", "msg_id", "msg_ids", "mufakat.due", "next_due", "position", "previous_version", "receipt", "token",
+    "version",
 }  # fmt: skip
 #: Fields with these suffixes also differ between clusters.
 VARYING_ENDS = ("_s", "_ms", "_index")
-_ADDRESS = re.compile(r"(http://)?[\d.]+:\d+")
+_ADDRESS = re.compile(r"(http://)?\d+(\.\d+){3}(:\d+)?")
 
 
 def meaning_of(value: Any, name: str = "") -> Any:
@@ -34,6 +35,9 @@ def meaning_of(value: Any, name: str = "") -> Any:
         return {key: meaning_of(each, key) for key, each in value.items()}
     if isinstance(value, list | tuple):
         return [meaning_of(each, name) for each in value]
+    if name == "cluster":
+        # A simulated cluster has no id.
+        return ANY
     if value is None or isinstance(value, bool):
         return value
     if name in VARY or name.endswith(VARYING_ENDS) or (isinstance(value, str) and _ADDRESS.fullmatch(value)):

@@ -26,9 +26,9 @@ def unused(offered: Mapping[str, Any], lines: Iterable[Line], folders: Sequence[
     for name, each in offered.items():
         by_kind[_kind_of(name, each)][name] = each
     yield from _unused_requests(by_kind["request"], lines)
-    settings = "".join((folder / "mufakat.env").read_text("utf-8") for folder in folders)
+    settings = "".join(path.read_text("utf-8") for folder in folders for path in folder.rglob("*.env"))
     yield from _unused_flags(by_kind["command"], lines, settings)
-    yield from _unused_names(by_kind["name"], (path for folder in folders for path in folder.glob("*.py")))
+    yield from _unused_names(by_kind["name"], (path for folder in folders for path in folder.rglob("*.py")))
 
 
 def _kind_of(name: str, offered: Mapping[str, Any]) -> str:

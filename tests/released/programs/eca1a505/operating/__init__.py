@@ -1,0 +1,1 @@
+"""Scripts that operate a cluster."""

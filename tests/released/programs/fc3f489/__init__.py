@@ -1,3 +1,0 @@
-"""Programs written against `fc3f489`."""
-
-PROGRAMS = ("requests", "commands")
