@@ -9,10 +9,7 @@ START_SECONDS = 1_800_000_000
 
 
 def record(heard_ms: int | None, steps: str, resumed_ms: int | None = None) -> dict[str, Any]:
-    """Returns a record of `/elections`. Each step is written as "TRUE_TIME_MS NAME NODE TERM".
-
-    Without `resumed_ms`, the record is from an older release.
-    """
+    """Returns a record of `/elections`. Each step is written as "TRUE_TIME_MS NAME NODE TERM"."""
     parsed = [(int(at), name, node, int(term)) for at, name, node, term in map(str.split, steps.split(","))]
     (began_ms, first, previous, _), (_, last, leader, term) = parsed[0], parsed[-1]
     return {
@@ -25,7 +22,7 @@ def record(heard_ms: int | None, steps: str, resumed_ms: int | None = None) -> d
         "steps": [
             {"step": name, "after_ms": at - began_ms, "node": of, "term": of_term} for at, name, of, of_term in parsed
         ],
-        **({} if resumed_ms is None else {"resumed_after_ms": resumed_ms - began_ms}),
+        "resumed_after_ms": None if resumed_ms is None else resumed_ms - began_ms,
     }
 
 
@@ -50,8 +47,7 @@ _WAITING_VOTER = {**_VOTER, "resumed_after_ms": 704 - 31}
 CASES = {
     "kill": Case(_KILL),
     "read lease": Case({"c": _WAITING_VOTER, "b": {**_WINNER, "resumed_after_ms": 717 - 30}}, pause_ms=717),
-    "lease has not expired": Case({"c": _VOTER, "b": {**_WINNER, "resumed_after_ms": None}}),
-    "winner has an older release": Case({"c": _WAITING_VOTER, "b": _WINNER}, pause_ms=700),
+    "winner has not resumed": Case({"c": _WAITING_VOTER, "b": _WINNER}, pause_ms=700),
     "winner is dead, and the old leader was frozen": Case({
         "c": _WAITING_VOTER, "b": _WINNER,
         "a": record(None, "9000 leader_lost a 1, 9000 elected b 2, 9001 committed b 2", 9001)}, pause_ms=700),

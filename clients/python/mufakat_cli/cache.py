@@ -205,8 +205,7 @@ def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | No
     prefix = prefix if db is None else escaped(db, prefix)
     pages, columns = cluster.pages("cache.lines", "lines", limit, prefix=prefix, after=after), _Columns()
     response = print_pages(cluster, pages, "lines", lambda page: columns.cells_of(page["lines"]))
-    # Older releases send no `sharers`.
-    if response.get("sharers") and not cluster.is_json:
+    if response["sharers"] and not cluster.is_json:
         note(f"Busy nodes that share every line: {', '.join(response['sharers'])}")
 
 
@@ -254,13 +253,13 @@ class _Columns:
     def cells_of(self, lines: list[dict[str, Any]]) -> Cells:
         self._nodes.update(node for line in lines for node in line["states"])
         self._has_db |= any(line["key"].startswith(ESCAPE) for line in lines)
-        self._has_type |= any(line.get("type", "string") != "string" for line in lines)
+        self._has_type |= any(line["type"] != "string" for line in lines)
         nodes = sorted(self._nodes)
         rows = [
             (
                 key,
                 *[NONE if database is None else database] * self._has_db,
-                *[line.get("type", "string")] * self._has_type,
+                *[line["type"]] * self._has_type,
                 *(line["states"].get(node, NONE) for node in nodes),
                 line["version"],
                 in_bytes(line["bytes"]),

@@ -74,8 +74,7 @@ def _note_choice() -> None:
     # The server is slow to import, so first look for the file that marks its cluster as up.
     home = os.path.expanduser(os.environ.get("MUFAKAT_HOME") or ".mufakat")
     if os.path.exists(os.path.join(home, "up")) and (hook := server_hook("here")):
-        # The server package may be from a release without this function.
-        getattr(import_module(hook.module), "note_remote_choice", lambda: None)()
+        import_module(hook.module).note_remote_choice()
 
 
 @contextmanager
@@ -192,11 +191,7 @@ class Cluster:
         body = {name: value for name, value in fields.items() if value is not None}
         if wait:
             body["wait"] = wait
-        response = self.run(
-            lambda client: client.ask(operation, body, changes=changes, wait=wait, key=idempotency_key)
-        )
-        # Older releases send no `ok`. Their response is a success if it contains a value or a message.
-        return {"ok": bool(response.get("hit") or response.get("msg_id")), **response}
+        return self.run(lambda client: client.ask(operation, body, changes=changes, wait=wait, key=idempotency_key))
 
     def read(self, operation: str, **fields: Any) -> dict[str, Any]:
         """Like `ask`, for a read-only operation."""
@@ -209,8 +204,7 @@ class Cluster:
         after, page_max = fields.pop("after", None), page_max or PAGE_MAX
         while True:
             response = self.read(operation, limit=min(limit or page_max, page_max), after=after, **fields)
-            # Older releases return some lists in a single page, without `next`.
-            after = response.setdefault("next", None)
+            after = response["next"]
             yield response
             if after is None or (limit is not None and (limit := limit - len(response[rows])) <= 0):
                 return

@@ -263,10 +263,7 @@ class Site:
                     if trouble is None or (error.is_about_tls and isinstance(trouble, NoCluster)):
                         trouble = NoCluster(f"No node can be reached ({error}).")
                 except NoWebSocket as error:
-                    why = (
-                        "the port needs https://, a proxy blocks WebSockets, or the node runs an older release "
-                        "without WebSocket support"
-                    )
+                    why = "the port needs https://, or a proxy blocks WebSockets"
                     trouble = trouble or NoCluster(f"No node can be queried ({error}: {why}).")
         finally:
             await _close_others(trying, found)

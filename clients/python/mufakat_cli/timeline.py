@@ -172,7 +172,7 @@ def _wait_ms(reports: Sequence[_Report]) -> int | None:
     waits: dict[str, int] = {
         own[0].by: record["resumed_after_ms"] - record["steps"][-1]["after_ms"]
         for record, own in reports
-        if record.get("resumed_after_ms") is not None and any(each.name == "vote" for each in own)
+        if record["resumed_after_ms"] is not None and any(each.name == "vote" for each in own)
     }
     winners = (waits[record["leader"]] for record, _ in reports if record["leader"] in waits)
     return next(winners, min(waits.values(), default=None))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from .connection import PAGE_MAX, Cluster, with_cluster_and_json
+from .connection import Cluster, with_cluster_and_json
 from .live import show
 from .output import NONE, table
 from .queue.limits import in_words, limit_of
@@ -96,13 +96,9 @@ class TopView:
         return Group(*parts)
 
     async def _queues(self) -> list[tuple[str, float | None, float | None, int, int]]:
-        # Releases up to 0.3.0 have only the longer rows of `queue.list`.
-        queues = await self._all_queues("queue.activity")
-        if queues is None:
-            queues = await self._all_queues("queue.list", limit=PAGE_MAX)
         before, self._counts = self._counts, {}
         rows = []
-        for now_s, queue in queues or ():
+        for now_s, queue in await self._all_queues():
             name = queue["queue"]
             count = self._counts[name] = (now_s, queue["enqueued_total"], queue["delivered_total"])
             rows.append((name, *_rates(before.get(name), count), queue["ready"], queue["in_flight"]))
@@ -116,24 +112,21 @@ class TopView:
         responses = await gather(*(self._ask("queue.stats", queue=name) for name in names))
         return {stats["queue"]: limit for stats in responses if stats and (limit := limit_of(stats))}
 
-    async def _all_queues(self, operation: str, **body: Any) -> list[tuple[float, Mapping[str, Any]]] | None:
-        """Returns the rows of all pages, each with the time of its page. Returns None on failure."""
+    async def _all_queues(self) -> list[tuple[float, Mapping[str, Any]]]:
+        """Returns the rows of all pages, each with the time of its page. Returns no rows on failure."""
         rows: list[tuple[float, Mapping[str, Any]]] = []
-        while response := await self._ask(operation, **body):
+        body: dict[str, Any] = {}
+        while response := await self._ask("queue.activity", **body):
             now_s = time.monotonic()
             rows += ((now_s, queue) for queue in response["queues"])
-            if response.get("next") is None:
+            if response["next"] is None:
                 return rows
             body["after"] = response["next"]
-        return None
+        return []
 
     async def _locks(self) -> list[tuple[str, int]]:
-        if response := await self._ask("lock.list", sort="waiting", limit=ROWS_MAX):
-            return [(each["key"], each["queue_length"]) for each in response["locks"]]
-        # Older releases cannot sort the locks.
-        response = await self._ask("lock.graph", limit=PAGE_MAX)
-        locks = [(each["name"], each["queue_length"]) for each in response.get("nodes", ()) if each["kind"] == "lock"]
-        return sorted(locks, key=lambda row: row[1], reverse=True)[:ROWS_MAX]
+        response = await self._ask("lock.list", sort="waiting", limit=ROWS_MAX)
+        return [(each["key"], each["queue_length"]) for each in response.get("locks", ())]
 
     async def _ask(self, operation: str, **body: Any) -> Mapping[str, Any]:
         """Returns the response, or an empty dict on failure, so that the rest of the view is still shown."""

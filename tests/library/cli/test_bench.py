@@ -20,12 +20,10 @@ from mufakat_cli.bench import run
 from mufakat_cli.bench.workloads import queues, workload
 from mufakat_cli.bench.workloads.workload import Plan
 from mufakat_cli.commands import DATA
-from mufakat_cli.connection import ConnectionInfo
-from mufakat_cli.errors import CommandFailed
 from tests.cluster.tools import ask, single_node, wait_raised, wait_until
 from tests.helpers import serving
 from tests.library.adapters import MUFAKAT
-from tests.released import since
+from tests.released import NEWEST
 from tests.released.checkout import released_node
 
 TOKENS = "admin:admin-token,reader:reader-token,client:client-token,client name=team prefix=team: token=team-token"
@@ -253,9 +251,8 @@ def faulty(port, capsys, monkeypatch):
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", relay)
         async with ClientSession() as session, serving(app) as proxy:
-            info = ConnectionInfo((str(proxy.make_url("/")),), None)
-            plan = Plan(services=(service,), prefix="p-", seconds=100, clients=1, rate=None, size=20, connection=info)
-            async with mufakat.connect(info.addresses) as client:
+            plan = Plan(services=(service,), prefix="p-", seconds=100, clients=1, rate=None, size=20)
+            async with mufakat.connect(str(proxy.make_url("/"))) as client:
                 code = await run.run_benchmark(plan, client, is_json=True)
         return code, json.loads(capsys.readouterr().out.splitlines()[-1])["services"][service]
 
@@ -348,25 +345,10 @@ async def test_a_failed_cleanup_says_what_is_left(faulty, port, monkeypatch, pat
     assert names(port)[kind]
 
 
-@pytest.mark.long
-async def test_a_cache_with_an_unknown_usage_is_not_loaded(faulty, port):
-    """An older node shows its usage only in the metrics, which a token with prefixes cannot read."""
-    faults = {"/cache/eviction": dropped(policy="volatile-first"), "/metrics": dropped(403, reason="forbidden")}
-
-    with pytest.raises(CommandFailed, match="do not show how full"):
-        await faulty("cache", faults)
-
-    assert is_empty(port)
-
-
 @pytest.mark.nightly
-@pytest.mark.parametrize("release", since("fc3f489"))
-def test_released_nodes_can_be_loaded(release, tmp_path: Path):
-    with released_node(release, tmp_path) as node:
-        # The oldest release does not show how full its cache is, and cannot delete a queue.
-        services = ("lock", "queue") if release == "fc3f489" else ("lock", "queue", "cache")
+def test_nodes_of_the_last_release_can_be_loaded(tmp_path: Path):
+    with released_node(NEWEST, tmp_path) as node:
+        result = bench(node.port, "lock", "queue", "cache", "--seconds", "1.5")
 
-        result = bench(node.port, *services, "--seconds", "1.5")
-
-        assert (0, len(services)) == (result.exit_code, result.stdout.count("none lost")), result.output
-        assert ("need an upgrade" in result.stdout) if release == "fc3f489" else is_empty(node.port)
+        assert (0, 3) == (result.exit_code, result.stdout.count("none lost")), result.output
+        assert is_empty(node.port)

@@ -86,7 +86,7 @@ def test_constants_equal_those_of_the_server():
 def test_partition_says_when_it_ends_in_the_syntax_of_the_user(site):
     done = run("partition b b --seconds 90", _MUFAKAT_CALLER="docker compose", MUFAKAT_NODE_ID="a")
 
-    assert [("b", {"seconds": 90, "at_next_write": False})] == site.asked
+    assert [("b", {"seconds": 90, "at_next_write": False, "delay_ms": 0})] == site.asked
     assert done.output == (
         "b is cut off from its peers.\n"
         "The partition ends in 1 min 30 s, or with `docker compose exec a mufakat heal`.\n"
@@ -98,14 +98,6 @@ def test_a_delay_is_sent_in_milliseconds_and_costs_no_majority(site):
 
     assert [150, 150] == [body["delay_ms"] for _, body in site.asked]
     assert done.stdout.startswith("a needs 150 ms longer for each round trip") and not done.stderr
-
-
-def test_a_delay_names_the_node_whose_release_lacks_it(site):
-    site.failures["b"] = Answer(400, {"reason": "bad_request", "detail": "Unknown field `delay_ms`."})
-
-    done = run("partition b --delay 0.15")
-
-    assert 1 == done.exit_code and "b: It runs the release 1.0, which lacks --delay" in done.stderr
 
 
 def test_partition_at_the_next_write_is_not_reported_as_begun(site):
@@ -142,14 +134,12 @@ def test_the_only_voter_keeps_its_majority(site):
         ("partition a --delay 1 --at-next-write", {}, 2, "either --delay or --at-next-write"),
         ("partition", {}, 2, "Missing argument"),
         ("partition a b", {"b": status(partitions_allowed=False)}, 1, "disabled on b, so nothing was changed"),
-        ("partition a b", {"b": status()}, 1, "b runs the release 1.0, which lacks this command"),
         ("partition a b", {"b": AWAY}, 4, "b does not respond, so nothing was changed"),
         ("heal a x", {"a": CUT}, 2, "There is no node `x`"),
         ("transfer-leader --to x", {}, 2, "There is no node `x`"),
         ("transfer-leader --to b --group cache", {}, 2, "b does not serve `cache`"),
         ("transfer-leader --to b", {"b": CUT}, 1, "b is partitioned, so it cannot lead"),
         ("transfer-leader --to b", {"b": AWAY}, 4, "b does not respond"),
-        ("transfer-leader", {"a": status()}, 1, "a runs the release 1.0"),
         ("transfer-leader", {"a": CUT, "b": CUT}, 4, "`lock` has no majority without a, b. `mufakat heal`"),
         ("transfer-leader --group queue", {}, 4, "No voter of `queue` is available"),
     ],
@@ -175,8 +165,8 @@ def test_a_partial_failure_tells_which_nodes_are_cut_off(site):
     assert (False, ["a"]) == (told["ok"], [*told["partitions"]])
 
 
-def test_heal_skips_older_nodes_and_fails_for_those_that_do_not_respond(site):
-    site.status = {"a": CUT, "b": status(), "c": AWAY, "d": ARMED}
+def test_heal_fails_for_the_nodes_that_do_not_respond(site):
+    site.status = {"a": CUT, "b": NEW, "c": AWAY, "d": ARMED}
 
     done = run("heal --json")
 

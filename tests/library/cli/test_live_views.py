@@ -26,6 +26,7 @@ def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, 
         "previous_leader": "a",
         "began_at": began_at,
         "silence_ms": silence_ms,
+        "resumed_after_ms": None,
         "steps": [{"step": step, "after_ms": after_ms, "node": node, "term": 2} for step, after_ms, node in steps],
     }
     return {"now": now, "groups": {"lock": {"elections": [election]}}}
@@ -91,7 +92,7 @@ def test_downtime_is_a_lower_bound_if_no_node_heard_the_old_leader():
     assert "paused for at least 700 ms" in watched({"b": {"groups": {"lock": {"elections": [restarted]}}}})
 
 
-def test_downtime_is_a_lower_bound_if_the_nodes_have_an_older_release():
+def test_downtime_is_a_lower_bound_until_a_node_reports_that_writes_have_resumed():
     assert "b after a, writes paused for at least 100 ms" in watched(TOLD)
 
 

@@ -14,7 +14,6 @@ from mufakat_cli import findings, top
 from mufakat_cli.commands import DATA
 from mufakat_server.services.queue import listing
 from tests.cluster.tools import ask, single_node, wait_raised, wait_until
-from tests.library.scripted import scripted
 
 pytestmark = pytest.mark.long
 
@@ -27,7 +26,6 @@ def top_view(client: mufakat.Client) -> top.TopView:
 
 
 def test_top_finds_the_busiest_queue_and_the_most_contended_lock_on_the_last_page(monkeypatch):
-    monkeypatch.setattr(top, "PAGE_MAX", 5)
     monkeypatch.setattr(listing, "ACTIVITY_ROWS_MAX", 5)
 
     async def poll(addresses):
@@ -55,19 +53,6 @@ def test_top_finds_the_busiest_queue_and_the_most_contended_lock_on_the_last_pag
 
     assert (sample.queues[0][0], sample.locks[0]) == ("z", ("z", 2))
     assert len(sample.queues) == len(sample.locks) == top.ROWS_MAX
-
-
-async def test_top_uses_the_operations_of_an_older_release():
-    rejected = (400, {"reason": "bad_request", "detail": "This release does not know that."})
-    row = {"queue": "jobs", "ready": 3, "in_flight": 1, "enqueued_total": 4, "delivered_total": 1}
-    graph = {"nodes": [{"kind": "lock", "name": "A", "queue_length": 2}]}
-    script = {"queue_stats": {**row, "settings": {"paused": False}}}
-    script |= {"queue_list": {"queues": [row], "next": None}, "lock_graph": graph}
-
-    async with scripted(queue_activity=rejected, lock_list=rejected, **script) as (client, _):
-        sample = await top_view(client).poll()
-
-    assert (sample.queues, sample.locks) == ([("jobs", None, None, 3, 1)], [("A", 2)])
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,6 @@ import os
 import select
 import shlex
 import shutil
-import socket
 import subprocess
 import sys
 import sysconfig
@@ -17,14 +16,12 @@ import pytest
 
 import mufakat.sync
 from tests.cluster.tools import ROOT, wait_until
-from tests.released import NEWEST, since
+from tests.released import NEWEST
 from tests.released.checkout import check_out
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"), pytest.mark.long]
 
 LIBRARY = Path("clients", "python")
-#: The releases that have `lock run` and `queue run`.
-RELEASES = since("a6f0564")
 
 
 class Clone:
@@ -73,7 +70,7 @@ def name(tmp_path: Path) -> str:
     return tmp_path.name
 
 
-@pytest.fixture(params=[None, *(pytest.param(each, marks=pytest.mark.long) for each in RELEASES)])
+@pytest.fixture(params=[None, NEWEST])
 def clone_and_change(request, tmp_path):
     """A release must survive an upgrade to the current code. The current code must survive the loss of all files."""
     clone = Clone(tmp_path / "clone", request.param)
@@ -89,7 +86,6 @@ def next_line(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline() if select.select([process.stdout], [], [], 30)[0] else ""
 
 
-@pytest.mark.nightly_except("None", NEWEST)
 def test_waiting_lock_run_starts_its_command(clone_and_change, mk, name):
     clone, change = clone_and_change
     held = mk.lock(name).acquire()
@@ -102,7 +98,6 @@ def test_waiting_lock_run_starts_its_command(clone_and_change, mk, name):
         assert ("ran\n", 0) == (process.communicate(timeout=60)[0], process.returncode)
 
 
-@pytest.mark.nightly_except("None", NEWEST)
 def test_queue_run_starts_further_commands(clone_and_change, mk, name):
     """The first command stays running, so the second needs a new guard."""
     clone, change = clone_and_change
@@ -140,18 +135,6 @@ def test_live_views_continue_without_their_files(line, tmp_path, mk, name):
         for value in range(2):
             mk.cache().put(name, value)
             assert process.stdout.readline()
-
-
-@pytest.mark.parametrize("path", ["guard.py", "guard/guard.py"], ids=["b5d9ecf4", "8ce8e026"])
-def test_the_guard_runs_with_the_path_and_arguments_of_a_release(path):
-    """Unlike the tests above, this one needs no history of the repository."""
-    ours, its = socket.socketpair()
-    with ours, its:
-        settings = map(str, (its.fileno(), os.getpid(), True, 60.0, 5.0))
-        words = [sys.executable, "-I", "-S", ROOT / LIBRARY / "mufakat_cli" / path, *settings, "sh", "-c", "exit 7"]
-
-        assert subprocess.run(words, pass_fds=[its.fileno()], check=False).returncode == 7
-        assert ours.recv(100).startswith(b"started ")
 
 
 def test_the_command_does_not_inherit_the_source_of_the_guard(tmp_path, name):

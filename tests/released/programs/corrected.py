@@ -45,7 +45,7 @@ CORRECTED: dict[str, str] = {
         for name in ("Queue", "Queues")
     },
     **{
-        f'eca1a505: .{client}.Cache.cached.key was "keyword-only", and is "keyword-only = None"': "It became optional."
+        f'eca1a505: .{client}.Cache.cached.key was "keyword-only", and is "keyword-only = None"': "It is optional."
         for client in _CLIENTS
     },
     **{

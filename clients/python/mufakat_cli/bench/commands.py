@@ -79,6 +79,5 @@ def command(
         clients=clients,
         rate=rate,
         size=size,
-        connection=cluster.connection_info,
     )
     click.get_current_context().exit(cluster.run(lambda client: run_benchmark(plan, client, is_json=cluster.is_json)))

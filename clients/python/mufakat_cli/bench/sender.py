@@ -77,4 +77,4 @@ def _parse(operation: str, body: Mapping[str, object], kind: type[Response]) -> 
     try:
         return msgspec.convert(body, kind, strict=False)
     except msgspec.ValidationError as error:
-        raise CommandFailed(f"The response to `{operation}` is not usable ({error}). Upgrade the nodes.") from None
+        raise CommandFailed(f"The response to `{operation}` is not usable ({error}).") from None

@@ -29,7 +29,6 @@ async def _heal(cluster: Cluster, named: Sequence[str]) -> None:
         check_known(view, named)
         chosen = named or [each.id for each in view.nodes]
         responding = [node for node in chosen if node in view.reports]
-        # This also skips the nodes of older releases, which lack the operation.
         partitioned = [node for node in responding if view.reports[node].partition]
         done, failed = await site.ask_each(partitioned, "admin.heal", {})
     healed = [node for node, response in done.items() if response["healed"]]

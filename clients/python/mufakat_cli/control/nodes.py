@@ -23,14 +23,6 @@ def report_of(view: ClusterView[NodeView], node: str) -> NodeReport:
     return view.reports[node]
 
 
-def check_release(view: ClusterView[NodeView], node: str) -> None:
-    """Raises `CommandFailed` if the node's release lacks the operations of these commands."""
-    report = report_of(view, node)
-    # The field came with the same release as the operations.
-    if report.partitions_allowed is None:
-        raise CommandFailed(f"{node} runs the release {report.version}, which lacks this command. Upgrade it.")
-
-
 def raise_failures(failed: Mapping[str, CommandFailed], document: Mapping[str, object]) -> NoReturn:
     """Raises one error for all failed nodes. Its JSON includes the successful results in `document`."""
     by_message: dict[str, list[str]] = {}

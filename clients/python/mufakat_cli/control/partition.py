@@ -13,7 +13,7 @@ from ..output import print_json, seconds, visible, warn
 from ..reports import PartitionReport
 from ..site import Site
 from ..values import Seconds
-from .nodes import check_known, check_release, raise_failures
+from .nodes import check_known, raise_failures, report_of
 
 #: These equal the default and the limits of `POST /admin/partition`.
 PARTITION_SECONDS_DEFAULT = 60
@@ -58,15 +58,8 @@ async def _partition(
     async with Site(cluster.connection_info) as site:
         view = await site.fetch_view()
         _check(view, node_ids)
-        body = {"seconds": length_seconds, "at_next_write": at_next_write}
-        # A node of release 0.2.0 rejects this field, even with the value 0.
-        if delay_ms:
-            body["delay_ms"] = delay_ms
+        body = {"seconds": length_seconds, "at_next_write": at_next_write, "delay_ms": delay_ms}
         done, failed = await site.ask_each(node_ids, "admin.partition", body)
-    for node, error in failed.items():
-        if "`delay_ms`" in error.message:
-            message = f"It runs the release {view.reports[node].version}, which lacks --delay. Upgrade it."
-            failed[node] = CommandFailed(message, error.response)
     partitions = {node: convert(response["partition"], PartitionReport) for node, response in done.items()}
     losing = view.lost_to_partitions(partitions) if partitions and not delay_ms else {}
     document = {
@@ -93,9 +86,7 @@ async def _partition(
 def _check(view: ClusterView[NodeView], node_ids: Sequence[str]) -> None:
     """Raises `CommandFailed` unless every node can be cut off, so that a mistake changes nothing."""
     check_known(view, node_ids)
-    for node in node_ids:
-        check_release(view, node)
-    if disabled := [node for node in node_ids if not view.reports[node].partitions_allowed]:
+    if disabled := [node for node in node_ids if not report_of(view, node).partitions_allowed]:
         raise CommandFailed(
             f"Partitions are disabled on {', '.join(disabled)}, so nothing was changed. On a test cluster, set "
             "MUFAKAT_ALLOW_PARTITIONS=true and restart the nodes."

@@ -10,7 +10,7 @@ from ..connection import Cluster, with_cluster_and_json
 from ..errors import BadUsage, CommandFailed, NoCluster
 from ..output import visible
 from ..site import Site
-from .nodes import check_known, check_release, report_of
+from .nodes import check_known, report_of
 
 GROUPS = ("lock", "queue", "cache")
 
@@ -62,6 +62,4 @@ def _node_to_ask(view: ClusterView[NodeView], group: str) -> str:
     if not usable:
         raise NoCluster(f"No voter of `{group}` is available. See {suggest('status')}.")
     leader = view.leader_of(group)
-    chosen = leader if leader in usable else usable[0]
-    check_release(view, chosen)
-    return chosen
+    return leader if leader in usable else usable[0]

@@ -19,8 +19,6 @@ command). The guard sends `started PID`, `expired 0`, `failed ERRNO` (the comman
 `mufakat queue run` reuses its guards (see `serve`). A message's visibility timeout then has the role of the lock.
 
 This source runs with `python -S` and without a file (see `starting`), so it imports only the standard library.
-Commands of earlier releases may still be running after an upgrade, and execute this file. So its path, its arguments
-and its protocol must stay compatible.
 """
 
 import os
@@ -359,8 +357,7 @@ def serve(descriptor: int, parent: int, grace_s: float, words: Sequence[str]) ->
         control.set_inheritable(False)
         while (received := socket.recv_fds(control, REQUEST_BYTES_MAX, 2))[0]:
             request, (channel, stdin) = received[:2]
-            # A `queue run` of an earlier release separates the fields with spaces.
-            held_s, *variables = request.split(b"\0" if b"\0" in request else None)
+            held_s, *variables = request.split(b"\0")
             control.send(b"!")
             os.environb.update(each.partition(b"=")[::2] for each in variables)
             os.dup2(stdin, 0)

@@ -65,7 +65,7 @@ class CacheWorkload(Workload):
         self._keys = [ClientKey(f"{plan.prefix}{each}", self._sender_of(each)) for each in range(plan.clients)]
         self._numbers = count()
         self._room_checked_s = -inf
-        #: The values must not use the share of protected keys. Empty once an older node has rejected the field.
+        #: The values must not use the share of protected keys. Empty once a node of 0.4.0 has rejected the field.
         self._as_copy = {"evictable": True}
         #: Set if a key has vanished from a cache that is too full. The key must not be created again.
         self._no_room: CommandFailed | None = None
@@ -74,7 +74,6 @@ class CacheWorkload(Workload):
         began_s = now_s()
         await check_room(
             self._senders[0],
-            self._plan.connection,
             lines=sum(not key.version for key in self._keys),
             line_bytes=4 * len(self._keys[-1].name) + self._plan.size,
             share_max=RUN_SHARE_MAX if is_running else START_SHARE_MAX,

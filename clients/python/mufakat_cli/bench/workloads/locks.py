@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
-from mufakat import Refused
 from mufakat._clock import now_s
 
 from ..generator import OperationFailed
@@ -44,8 +43,6 @@ class LockWorkload(Workload):
     def __init__(self, plan: Plan, senders: Sequence[Sender]) -> None:
         super().__init__(plan, senders)
         self._locks = [ClientLock(f"{plan.prefix}{each}", self._sender_of(each)) for each in range(plan.clients)]
-        #: False for the oldest nodes. There, a delayed release can end any later hold of the lock.
-        self._releases_by_token = True
 
     async def operate(self, client: int) -> None:
         lock = self._locks[client]
@@ -76,27 +73,16 @@ class LockWorkload(Workload):
         if response.token <= lock.token:
             self.checks.add_loss(f"`{lock.key}` got the fencing token {response.token} after {lock.token}.")
         lock.token, lock.sent_s, lock.is_held = response.token, sent_s, True
-        if self._releases_by_token:
-            lock.release = Doubt()
+        lock.release = Doubt()
 
     async def _release(self, lock: ClientLock) -> None:
         if not lock.is_held:
             return
+        body = {"key": lock.key, "client_id": lock.key, "token": lock.token}
         with lock.release.during_write():
-            response = await self._send_release(lock)
+            response = await lock.sender.ask("lock.release", body, LockResponse)
         lock.is_held = False
         if response.ok:
             self.checks.acknowledged += 1
         elif not lock.release.exists:
             self.checks.add_missing(lock.sent_s, f"`{lock.key}` was no longer held with the token {lock.token}.")
-
-    async def _send_release(self, lock: ClientLock) -> LockResponse:
-        body = {"key": lock.key, "client_id": lock.key}
-        if self._releases_by_token:
-            try:
-                return await lock.sender.ask("lock.release", {**body, "token": lock.token}, LockResponse)
-            except Refused as error:
-                if error.reason != "bad_request":
-                    raise
-                self._releases_by_token = False
-        return await lock.sender.ask("lock.release", body, LockResponse)

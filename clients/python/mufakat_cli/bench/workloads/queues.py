@@ -59,7 +59,6 @@ class QueueWorkload(Workload):
         self._behind: set[int] = set()
         self._push = Doubt()
         self._is_deleted = False
-        self._are_nodes_too_old = False
 
     @property
     def _exists(self) -> bool:
@@ -94,8 +93,6 @@ class QueueWorkload(Workload):
     def leftover(self) -> str:
         if not self._exists:
             return ""
-        if self._are_nodes_too_old:
-            return f"The empty queue `{self._queue}`. The nodes need an upgrade to delete a queue."
         what = "The empty queue" if self.is_verified else f"Messages that expire in {TTL_SECONDS} s, and their queue"
         return (
             f"{what} `{self._queue}`. The cluster deletes an empty queue after a day. With the role `admin`, "
@@ -138,6 +135,5 @@ class QueueWorkload(Workload):
         try:
             self._is_deleted = (await sender.ask("queue.delete", {"queue": self._queue}, Done)).ok
         except Refused as error:
-            if error.reason not in ("forbidden", "no_such_route"):
+            if error.reason != "forbidden":
                 raise
-            self._are_nodes_too_old = error.reason == "no_such_route"

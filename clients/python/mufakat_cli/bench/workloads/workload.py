@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from mufakat import MufakatError
 from mufakat._clock import now_s
 
-from ...connection import ConnectionInfo
 from ..sender import RequestFailed, Sender
 
 #: Lifetime of locks, messages and values. It exceeds a usual outage, so that they can be verified afterwards.
@@ -38,7 +37,6 @@ class Plan:
     rate: float | None
     #: Bytes of a message or value.
     size: int
-    connection: ConnectionInfo
 
     def payload(self, number: int) -> str:
         return f"{number:0{NUMBER_DIGITS}}".ljust(self.size, "x")
