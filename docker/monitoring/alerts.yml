@@ -385,9 +385,8 @@ groups:
           runbook: docs/operate/alerts.md#mufakatdeadletters
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatDeadLetters"
 
-      # A busy consumer waits for no message, but has one in flight. The counter of a queue appears with its first
-      # delivery, which `increase` therefore misses. Only `mufakat_queue_taken_total` exists for every labelled queue,
-      # but releases up to 0.3.0 lack it. A node that is five minutes behind misses deliveries, so it is ignored.
+      # A busy consumer waits for no message, but has one in flight.
+      # A node that is five minutes behind misses deliveries, so it is ignored.
       # A consumer that polls is invisible while a limit allows no delivery. `MufakatQueueLimited` reports that case.
       # A queue that has just got its label lacks the history of its deliveries, unless the nodes found it unread.
       - alert: MufakatQueueWithoutConsumers
@@ -404,10 +403,6 @@ groups:
                 and on (cluster, instance, queue) mufakat_queue_deliverable == 0
             )
             unless max by (cluster, queue) (changes(mufakat_queue_taken_total[10m])) > 0
-            unless sum by (cluster, queue) (increase(mufakat_queue_delivered_total[10m])) > 0
-            unless sum by (cluster, queue) (
-              mufakat_queue_delivered_total unless mufakat_queue_delivered_total offset 10m
-            ) > 0
           or max by (cluster, queue) (
             mufakat_worst_queue_unread_seconds unless on (cluster, instance) (
               raft_applied_index{group="queue"}

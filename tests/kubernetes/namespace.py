@@ -23,10 +23,8 @@ class Images(NamedTuple):
     current: str
     #: The same code with another version.
     next: str
-    #: The release 8ce8e026.
+    #: The last release.
     released: str
-    #: The release 0.2.0.
-    released_with_chart: str
 
 
 def wait_for(condition, what):

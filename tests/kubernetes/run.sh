@@ -10,7 +10,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 sandbox=tests/kubernetes/sandbox.sh
 repository=${REPOSITORY:-mufakat-test}
-releases=(0.1.0+8ce8e026 0.2.0+899290bb)
+release=0.4.0+eca1a505
 base=${MUFAKAT_BASE_IMAGE:-python:3.13-slim}
 
 fail() { echo "$1" >&2; exit 1; }
@@ -38,15 +38,12 @@ echo "Building the images."
 version=$(.venv/bin/python clients/python/mufakat_cli/version.py)
 current=$(build . "$version")
 next=$(build . "${version%%+*}+next")
-images=("$repository:$current" "$repository:$next")
-for release in "${releases[@]}"; do
-  checkout=$work/${release#*+}
-  mkdir "$checkout"
-  git archive "${release#*+}" | tar --extract --directory "$checkout"
-  [ ! -e docker/wheels/pip.conf ] || make --silent --directory "$checkout" docker/wheels/pip.conf
-  tag=$(build "$checkout" "$release")
-  images+=("$repository:$tag")
-done
+checkout=$work/released
+mkdir "$checkout"
+git archive "${release#*+}" | tar --extract --directory "$checkout"
+[ ! -e docker/wheels/pip.conf ] || make --silent --directory "$checkout" docker/wheels/pip.conf
+released=$(build "$checkout" "$release")
+images=("$repository:$current" "$repository:$next" "$repository:$released")
 
 inside=()
 if [ -n "${CONTEXT:-}" ]; then

@@ -1,4 +1,4 @@
-"""Releases of the charts 0.2.0 and 0.4.0 upgrade in place."""
+"""Releases of the chart 0.4.0 upgrade in place."""
 
 import json
 from pathlib import Path
@@ -8,6 +8,7 @@ import pytest
 from tests.deployment.manifests import KUBERNETES
 from tests.kubernetes.data import data_of
 from tests.kubernetes.namespace import WAIT, first_pods, image_values
+from tests.released import NEWEST
 from tests.released.checkout import check_out
 
 pytestmark = pytest.mark.kubernetes
@@ -18,8 +19,8 @@ ADDRESS = "http://mufakat:8000"
 @pytest.fixture
 def released(apps, tmp_path):
     chart = Path("docker/kubernetes")
-    check_out("899290bb", tmp_path / "released", chart)
-    values = f"{image_values(apps.images.released_with_chart)},backup.enabled=true"
+    check_out(NEWEST, tmp_path / "released", chart)
+    values = f"{image_values(apps.images.released)},backup.enabled=true"
     apps.install("--set", values, chart=tmp_path / "released" / chart)
     return apps
 
@@ -27,15 +28,15 @@ def released(apps, tmp_path):
 def test_chart_and_image_upgrade_with_the_old_defaults(released):
     secret = released.get("secret", "mufakat-secrets")["data"]
     before, last_token = data_of(released, "mufakat-0", ADDRESS, "fill")
-    released.start_load(ADDRESS, image=released.images.released_with_chart)
+    released.start_load(ADDRESS, image=released.images.released)
 
-    with released.without_failed_calls("from the chart 0.2.0"):
+    with released.without_failed_calls("from the chart 0.4.0"):
         released.upgrade(image_values(released.images.current))
         released.wait_ready()
 
     after, token = data_of(released, "mufakat-0", ADDRESS)
     assert after == before and token > last_token
-    assert not any("899290bb" in released.mufakat(pod, "--version") for pod in released.pods())
+    assert not any(NEWEST in released.mufakat(pod, "--version") for pod in released.pods())
     assert (released.get("secret", "mufakat-secrets")["data"], released.voters()) == (secret, first_pods(3))
     assert "Succeeded" in released.helm("test", "mufakat")
     released.back_up()
@@ -55,9 +56,9 @@ def test_chart_alone_keeps_a_secret_that_lost_its_annotation(released):
 @pytest.mark.parametrize("is_protected", [False, True])
 def test_no_rollback_revives_a_token_after_the_upgrade_from_0_4_0(apps, tmp_path, is_protected):
     """Follows the upgrade step: it leaves no revision that contains the Secret."""
-    check_out("eca1a505", tmp_path / "released", Path("docker/kubernetes"))
+    check_out(NEWEST, tmp_path / "released", Path("docker/kubernetes"))
     old = tmp_path / "released" / "docker" / "kubernetes"
-    apps.install("--set", f"{image_values(apps.images.released_with_chart)},protectSecret={is_protected}", chart=old)
+    apps.install("--set", f"{image_values(apps.images.released)},protectSecret={is_protected}", chart=old)
     if not is_protected:
         apps.helm("upgrade", "mufakat", old, "--reuse-values", "--set", "protectSecret=true", *WAIT)
     apps.upgrade(image_values(apps.images.current), "--history-max", "2")
@@ -66,7 +67,7 @@ def test_no_rollback_revives_a_token_after_the_upgrade_from_0_4_0(apps, tmp_path
 
     for each in json.loads(apps.helm("history", "mufakat", "--output", "json")):
         assert "kind: Secret" not in apps.helm("get", "manifest", "mufakat", "--revision", each["revision"])
-    # The image 0.2.0 cannot open the upgraded data, so this does not wait for the pods.
+    # The image 0.4.0 cannot open the upgraded data, so this does not wait for the pods.
     apps.helm("rollback", "mufakat", "--force-conflicts", "--no-hooks")
 
     assert apps.secret("mufakat-secrets", "MUFAKAT_AUTH_TOKENS") == tokens

@@ -2,7 +2,7 @@
 The Secret is a hook, because `helm rollback` resets all other resources and so would bring revoked tokens back. Helm
 deletes a hook before it creates it, so the hook is left out if the Secret exists.
 
-In a release of an older chart, the Secret may be an ordinary resource. The upgrade would delete it unless it has the
+In a release of the chart 0.4.0, the Secret may be an ordinary resource. The upgrade would delete it unless it has the
 policy `keep`. `kubectl replace` can remove that annotation. The hook then creates the Secret again, with the same data.
 */}}
 {{- if not .Values.existingSecret }}
