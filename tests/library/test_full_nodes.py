@@ -16,18 +16,15 @@ from mufakat._celery.transient import Mailbox
 from mufakat._connection import nodes
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket
-from mufakat_server.services.base.api import watches
-from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.queue.local import waiting
 from mufakat_server.services.simulation.world import World, mufakat_world
+from tests.helpers import eventually
 from tests.library.scripted import concurrently, two_nodes
 
 pytestmark = pytest.mark.long
 
 LIMIT = 2
 TIMEOUT = 3
-#: The rejection by a node of release 0.3.0.
-RELEASED = "This node already has 500 watchers; try another node."
 
 WATCHES: dict[str, Callable[[Any, str], Any]] = {
     "cache": lambda client, name: client.cache().watch(name),
@@ -43,8 +40,6 @@ async def no_websocket(*arguments: Any, **options: Any) -> None:
 def world(request: pytest.FixtureRequest, group: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     if request.param == "http":
         monkeypatch.setattr(nodes, "open_websocket", no_websocket)
-    elif request.param == "released":
-        monkeypatch.setattr(watches, "refused", lambda *_, **__: refused("quota", RELEASED))
     with mufakat_world(seed=1, groups=(group,), settings={"MUFAKAT_WATCHERS_MAX": str(LIMIT)}) as world:
         yield world
         assert world.failures == []
@@ -72,7 +67,7 @@ async def change(client: mufakat.Client, group: str) -> None:
         await client.ask("lock.acquire", {"key": "k", "client_id": "writer"})
 
 
-@pytest.mark.parametrize("world", ["stream", "http", "released"], indirect=True)
+@pytest.mark.parametrize("world", ["stream", "http"], indirect=True)
 @pytest.mark.parametrize("group", WATCHES)
 def test_watches_fill_all_nodes_and_then_raise_while_calls_stay_at_their_node(world, group):
     async def story():
@@ -164,12 +159,42 @@ def test_consumers_wait_at_other_nodes_if_one_is_full(world, group, kind, monkey
     assert world.run(story()) == ([1, 1, 1], [True] * 3)
 
 
+REQUESTS: dict[str, Callable[[mufakat.Client], Any]] = {
+    "queue.consume": lambda client: anext(client.queues(["a", "b"]).consume()),
+    "queue.deq": lambda client: client.queue("a").take(wait=1),
+    "queue.pop": lambda client: client.ask("queue.pop", {"queue": "a", "wait": 1}, wait=1),
+    "cache.get": lambda client: client.ask("cache.get", {"key": "a", "wait": 1}, wait=1),
+    "queue.push": lambda client: client.queue("a").send(1),
+}
+
+
+@pytest.mark.parametrize(
+    ("operation", "limit", "moves"),
+    [
+        ("queue.consume", "node_listed_queues_max", True),
+        ("queue.deq", "node_waiting_max", True),
+        ("cache.get", "fill_leases_max", False),
+        # A node of 0.4.0 names no limit.
+        *((operation, None, operation != "queue.push") for operation in REQUESTS),
+    ],
+)
+async def test_a_request_tries_another_node_only_if_the_limit_may_be_that_of_the_node(operation, limit, moves):
+    rejection = {"reason": "quota", "detail": "No room.", "retry_after_s": 60, **({"limit": limit} if limit else {})}
+    async with two_nodes(**{operation.replace(".", "_"): (429, rejection)}) as (client, one, other):
+        async with concurrently(REQUESTS[operation](client)) as request:
+            await eventually(lambda: request.done() or (one.of(operation) and other.of(operation)))
+
+        assert moves == bool(one.of(operation) and other.of(operation))
+
+
 async def test_a_sync_watch_raises_after_it_has_tried_each_node():
     def watch(addresses):
         with mufakat.sync.connect(addresses, timeout=0.001) as client:
             next(client.cache().watch("k"))
 
-    async with two_nodes(cache_watch=(429, {"reason": "quota", "detail": RELEASED})) as (_, one, other):
+    async with two_nodes(
+        cache_watch=(429, {"reason": "quota", "detail": "500 watchers", "limit": "node_watchers_max"})
+    ) as (_, one, other):
         with pytest.raises(mufakat.Overloaded, match="500 watchers"):
             await asyncio.to_thread(watch, [one.address, other.address])
 

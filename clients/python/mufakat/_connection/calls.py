@@ -46,7 +46,9 @@ WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"
 #: After a response with one of these statuses, the request may have been executed.
 UNKNOWN_STATUSES = (499, 500, 504)
 #: These limits apply to each node separately.
-NODE_LIMITS = ("node_watchers_max", "node_waiting_max")
+NODE_LIMITS = ("node_watchers_max", "node_waiting_max", "node_listed_queues_max", "node_renewals_max")
+#: If a node of 0.4.0 has no room for one of these operations, its `quota` names no limit.
+MAY_FILL_A_NODE = WAIT_MAY_CHANGE | {"queue.consume"}
 #: A busy cluster stores a key with this prefix for two minutes instead of ten, and evicts it before other keys.
 AUTOMATIC_PREFIX = "~auto."
 #: A request with such a key is repeated for at most this long. The rest is a margin for delayed requests.
@@ -132,12 +134,12 @@ class Calls:
             if first is not None:
                 first.is_continued = True
                 outcome = first.lost or Answer(first.status, first.body)
-                tried = self._result_of(group, first.socket, outcome, first.sent_s)
+                tried = self._result_of(operation, first.socket, outcome, first.sent_s)
             elif link is not None and (undo is None or each < self.seconds) and link.has_room(operation, wait):
                 # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
                 # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
                 seconds = wait + min(each, self.seconds)
-                tried = await self._try(group, link, operation, body, key, seconds, undo, wait)
+                tried = await self._try(link, operation, body, key, seconds, undo, wait)
             if isinstance(tried, dict):
                 return tried
             return await self._retry(operation, body, group, wait, key, undo, each, final, tried, until_s)
@@ -250,7 +252,7 @@ class Calls:
                         body = {**body, "wait": wait}
                     is_in_flight = True
                     seconds = min(wait + each, until_s - loop.time() + OVERRUN_SECONDS)
-                    found = await self._try(group, link, operation, body, key, seconds, undo, wait)
+                    found = await self._try(link, operation, body, key, seconds, undo, wait)
                     if not isinstance(found, FailedAttempt):
                         return found
                     tried, is_in_flight = found, False
@@ -260,7 +262,6 @@ class Calls:
 
     async def _try(
         self,
-        group: str,
         link: Link,
         operation: str,
         body: Mapping[str, Any],
@@ -274,30 +275,31 @@ class Calls:
         try:
             answer = await link.ask(operation, body, key, seconds, undo, wait)
         except NodeLost as lost:
-            return self._result_of(group, link, lost, sent_s)
-        return self._result_of(group, link, answer, sent_s)
+            return self._result_of(operation, link, lost, sent_s)
+        return self._result_of(operation, link, answer, sent_s)
 
     def _result_of(
-        self, group: str, link: Connection, outcome: Answer | NodeLost, sent_s: float
+        self, operation: str, link: Connection, outcome: Answer | NodeLost, sent_s: float
     ) -> dict[str, Any] | FailedAttempt:
         if isinstance(outcome, NodeLost):
-            return replace(self.on_lost(group, link, outcome), sent_s=sent_s)
+            return replace(self.on_lost(operation, link, outcome), sent_s=sent_s)
         if outcome.status == 200:
             return outcome.body
         took_s = min(now_s() - sent_s, ANSWER_SECONDS)
-        return replace(self.classify(group, link, outcome), sent_s=sent_s, took_s=took_s)
+        return replace(self.classify(operation, link, outcome), sent_s=sent_s, took_s=took_s)
 
-    def on_lost(self, group: str, link: Connection, lost: NodeLost) -> FailedAttempt:
-        self.nodes.avoid(group, link)
+    def on_lost(self, operation: str, link: Connection, lost: NodeLost) -> FailedAttempt:
+        self.nodes.avoid(operation.partition(".")[0], link)
         return FailedAttempt(Unavailable(f"The connection to a node was lost ({lost})."), is_unknown=True)
 
-    def classify(self, group: str, link: Connection, answer: Answer) -> FailedAttempt:
+    def classify(self, operation: str, link: Connection, answer: Answer) -> FailedAttempt:
         """Returns a retryable failure for an error response. Raises `MufakatError` if the error is final."""
         status, body = answer
+        group = operation.partition(".")[0]
         if status in (408, 429):
             pause_s = float(body.get("retry_after_s", 1))
-            # Release 0.3.0 does not name the limit.
-            is_full = body.get("limit") in NODE_LIMITS or "; try another node" in body.get("detail", "")
+            is_unnamed = body.get("reason") == "quota" and "limit" not in body
+            is_full = body.get("limit") in NODE_LIMITS or (is_unnamed and operation in MAY_FILL_A_NODE)
             return FailedAttempt(error_of(body), pause_s=pause_s, full_node=link.address if is_full else None)
         if (is_unknown := status in UNKNOWN_STATUSES) or status == 503:
             self.nodes.avoid(group, link)

@@ -130,10 +130,10 @@ class Subscription:
             return FailedAttempt(Unavailable(f"No node of `{self._group}` can be reached ({trouble})."))
         if isinstance(trouble, Ended):
             if trouble.answer.status != 200:
-                return self._calls.classify(self._group, self._link, trouble.answer)
+                return self._calls.classify(self._operation, self._link, trouble.answer)
             # Status 200 is a normal end. The client did not request it, so the node is shutting down.
             trouble = NodeLost(f"{self._link.address} has ended `{self._operation}`")
-        return self._calls.on_lost(self._group, self._link, trouble)
+        return self._calls.on_lost(self._operation, self._link, trouble)
 
 
 class _Search:

@@ -60,14 +60,14 @@ class Sender:
         try:
             answer = await link.ask(operation, body, None, self.calls.seconds)
         except NodeLost as lost:
-            failed = self.calls.on_lost(group, link, lost)
+            failed = self.calls.on_lost(operation, link, lost)
         else:
             if answer.status == 200:
                 return _parse(operation, answer.body, kind)
             if answer.body.get("reason") == "quota":
                 # Further load would take the last room from other programs.
                 raise CommandFailed(f"The benchmark has reached a limit of `{group}`. {answer.body['detail']}")
-            failed = self.calls.classify(group, link, answer)
+            failed = self.calls.classify(operation, link, answer)
         short = _SHORT_MESSAGES.get(failed.error.reason)
         message = failed.error.detail if short is None else f"{link.address} {short}"
         raise RequestFailed(f"{operation}: {message}", is_unknown=failed.is_unknown)
