@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import count
 from math import inf
 from secrets import token_hex
@@ -72,6 +72,47 @@ class FailedAttempt:
     took_s: float = 0.0
     #: The address of the node, if it is *full*: it has no room for another waiting request, but other nodes may.
     full_node: str | None = None
+
+
+@dataclass(slots=True)
+class _Failures:
+    """The failed attempts of one call. They decide when the call is repeated, and which error ends it."""
+
+    operation: str
+    key: str | None
+    until_s: float
+    last: FailedAttempt | None
+    #: True if any attempt may have been executed.
+    is_unknown: bool = False
+    #: From this time on, by `now_s`, the cluster may execute the request a second time.
+    expires_s: float = inf
+    #: The last response that has reported a lost majority. It explains more than a refused connection.
+    no_majority: FailedAttempt | None = None
+    #: The addresses of the nodes that were full since the last pause.
+    full_nodes: set[str] = field(default_factory=set)
+
+    def pause_after(self, attempt: int, tried: FailedAttempt, body: Mapping[str, Any], wait: float) -> float | None:
+        """Records a failure. Returns the delay before the next attempt, or None if no time is left for one."""
+        # A full node may have room after the pause.
+        self.full_nodes.clear()
+        self.is_unknown |= tried.is_unknown
+        if tried.is_unknown and self.key is not None:
+            self.expires_s = min(self.expires_s, tried.sent_s + _repeat_seconds(self.operation, self.key, body, wait))
+        if tried.error.reason == "no_quorum":
+            self.no_majority = tried
+        left_s = min(self.until_s - asyncio.get_running_loop().time(), self.expires_s - now_s())
+        if self.key is not None and not self.is_unknown and tried is self.no_majority:
+            # The deadline would cut off the next response, and so make the outcome unknown.
+            left_s -= tried.took_s + LATE_SECONDS
+        return _pause_s(attempt, tried, left_s)
+
+    def error(self) -> MufakatError:
+        """Returns the error of a call that has used up its time."""
+        if self.is_unknown and self.key is not None:
+            return outcome_unknown(self.operation, "" if self.no_majority is None else f" {self.no_majority.error}")
+        if self.last is None:
+            return Unavailable(f"No node of `{self.operation.partition('.')[0]}` can be reached (timed out).")
+        return self.last.error if self.last.error.reason or self.no_majority is None else self.no_majority.error
 
 
 class Calls:
@@ -201,52 +242,29 @@ class Calls:
     ) -> dict[str, Any]:
         """Retries until a response arrives. At the deadline, cancels the pending request and raises an error."""
         loop = asyncio.get_running_loop()
-        #: From this time on, by `now_s`, the cluster may execute the request a second time.
-        expires_s = inf
-        is_unknown = is_in_flight = False
-        #: The last response that has reported a lost majority. It explains more than a refused connection.
-        no_majority: FailedAttempt | None = None
-        full_nodes: set[str] = set()
+        failures = _Failures(operation, key, until_s, tried)
+        is_in_flight = False
         try:
             async with asyncio.timeout_at(until_s):
                 for attempt in count(1):
-                    other = None
+                    tried, other = failures.last, None
                     if tried is not None and tried.full_node and tried.error.reason not in final:
-                        full_nodes.add(tried.full_node)
-                        other = await self.nodes.find_other(group, full_nodes)
+                        failures.full_nodes.add(tried.full_node)
+                        other = await self.nodes.find_other(group, failures.full_nodes)
                     if tried is not None and other is None:
-                        # A full node may have room after the pause.
-                        full_nodes.clear()
-                        is_unknown |= tried.is_unknown
-                        if tried.is_unknown and key is not None:
-                            expires_s = min(expires_s, tried.sent_s + _repeat_seconds(operation, key, body, wait))
-                        no_majority = tried if tried.error.reason == "no_quorum" else no_majority
-                        left_s = min(until_s - loop.time(), expires_s - now_s())
-                        if key is not None and not is_unknown and tried is no_majority:
-                            # The deadline would cut off the next response, and so make the outcome unknown.
-                            left_s -= tried.took_s + LATE_SECONDS
-                        pause_s = _pause_s(attempt, tried, left_s)
+                        pause_s = failures.pause_after(attempt, tried, body, wait)
                         if pause_s is None or tried.error.reason in final or tried.error.detail in final:
                             break
                         # A sync client cancels the calls that outlast its close, which would hide their outcome.
                         await self.nodes.wait_closed(pause_s)
                         if self.nodes.is_closed:
                             break
-                    try:
-                        link = other or self.nodes.chosen(group) or await self.nodes.find(group)
-                    except Unreachable as error:
-                        tried = FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({error})."))
+                    if (link := await self._link_with_room(group, wait, other, failures)) is None:
                         continue
-                    if isinstance(link, WebSocketLink) and not link.has_room(operation, wait):
-                        tried = FailedAttempt(error_of(link.no_room()))
-                        await link.wait_room(operation)
-                        if not link.is_open:
-                            tried = FailedAttempt(Unavailable(f"The connection to {link.address} was lost."))
-                            continue
                     # The timer above fires only in the next iteration if the process was paused in this one.
-                    if loop.time() >= until_s or now_s() >= expires_s:
+                    if loop.time() >= until_s or now_s() >= failures.expires_s:
                         break
-                    if wait and tried is not None and (key is None or operation in WAIT_MAY_CHANGE):
+                    if wait and failures.last is not None and (key is None or operation in WAIT_MAY_CHANGE):
                         # Send only the remaining wait time, so that a failover does not extend the total wait.
                         wait = max(until_s - self.seconds - loop.time(), WAIT_SECONDS_MIN)
                         body = {**body, "wait": wait}
@@ -255,10 +273,26 @@ class Calls:
                     found = await self._try(link, operation, body, key, seconds, undo, wait)
                     if not isinstance(found, FailedAttempt):
                         return found
-                    tried, is_in_flight = found, False
+                    failures.last, is_in_flight = found, False
         except TimeoutError:
-            is_unknown |= is_in_flight
-        raise _last_error(operation, tried, no_majority, is_unknown=is_unknown and key is not None)
+            failures.is_unknown |= is_in_flight
+        raise failures.error()
+
+    async def _link_with_room(self, group: str, wait: float, other: Link | None, failures: _Failures) -> Link | None:
+        """Returns `other` or the group's link, once it can take the request. Returns None after a failure."""
+        try:
+            link = other or self.nodes.chosen(group) or await self.nodes.find(group)
+        except Unreachable as error:
+            failures.last = FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({error})."))
+            return None
+        if isinstance(link, WebSocketLink) and not link.has_room(failures.operation, wait):
+            # This is the error of a call whose time ends during the wait.
+            failures.last = FailedAttempt(error_of(link.no_room()))
+            await link.wait_room(failures.operation)
+            if not link.is_open:
+                failures.last = FailedAttempt(Unavailable(f"The connection to {link.address} was lost."))
+                return None
+        return link
 
     async def _try(
         self,
@@ -326,17 +360,6 @@ def _pause_s(attempt: int, tried: FailedAttempt, left_s: float) -> float | None:
     # Shorten the backoff near the deadline, so that the call does not give up early.
     pause_s = max(min(BETWEEN_CALLS.delay(attempt), left_s / 2), tried.pause_s)
     return None if left_s < BETWEEN_CALLS.first or pause_s >= left_s else pause_s
-
-
-def _last_error(
-    operation: str, tried: FailedAttempt | None, no_majority: FailedAttempt | None, *, is_unknown: bool
-) -> MufakatError:
-    """Returns the error of a call that has used up its time."""
-    if is_unknown:
-        return outcome_unknown(operation, "" if no_majority is None else f" {no_majority.error}")
-    if tried is None:
-        return Unavailable(f"No node of `{operation.partition('.')[0]}` can be reached (timed out).")
-    return tried.error if tried.error.reason or no_majority is None else no_majority.error
 
 
 def outcome_unknown(operation: str, cause: str = "") -> OutcomeUnknown:
