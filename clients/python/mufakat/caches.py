@@ -6,7 +6,7 @@ import asyncio
 import functools
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, cast, overload
 
 import msgspec
 
@@ -62,6 +62,18 @@ class _ClassMethod(Protocol):
 
 
 Method = TypeVar("Method", bound=_Method | _ClassMethod)
+
+
+class CachedOptions(TypedDict, total=False):
+    """The options of `Cache.cached`, for its overloads. The implementations have the defaults."""
+
+    key: str | None
+    ignore: Sequence[str]
+    ttl: float | None
+    tags: Sequence[str]
+    type: Any
+    lease: float | None
+    required: bool
 
 
 class Caching(Protocol[Deleted]):
@@ -305,18 +317,7 @@ class Cache:
     ) -> CachedFunction[Arguments, Value, Awaitable[bool]]: ...
 
     @overload
-    def cached(
-        self,
-        /,
-        *,
-        key: str | None = None,
-        ignore: Sequence[str] = (),
-        ttl: float | None = None,
-        tags: Sequence[str] = (),
-        type: Any = Any,
-        lease: float | None = None,
-        required: bool = False,
-    ) -> Caching[Awaitable[bool]]: ...
+    def cached(self, /, **options: Unpack[CachedOptions]) -> Caching[Awaitable[bool]]: ...
 
     def cached(
         self,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar, cast, overload
+from typing import Any, TypeVar, Unpack, cast, overload
 
 import msgspec
 
@@ -19,7 +19,7 @@ from .._caching.unused_leases import UnusedLeases
 from .._connection.blocking_pool import FirstAttempt
 from .._threads import Portal
 from .._values import batches, from_stored
-from ..caches import Arguments, CachedFunction, Caching, Change, Method, Versioned
+from ..caches import Arguments, CachedFunction, CachedOptions, Caching, Change, Method, Versioned
 from ..errors import Unavailable
 from .calls import BlockingCalls, finished
 
@@ -201,18 +201,7 @@ class Cache:
     def cached(self, function: Callable[Arguments, Value], /) -> CachedFunction[Arguments, Value, bool]: ...
 
     @overload
-    def cached(
-        self,
-        /,
-        *,
-        key: str | None = None,
-        ignore: Sequence[str] = (),
-        ttl: float | None = None,
-        tags: Sequence[str] = (),
-        type: Any = Any,
-        lease: float | None = None,
-        required: bool = False,
-    ) -> Caching[bool]: ...
+    def cached(self, /, **options: Unpack[CachedOptions]) -> Caching[bool]: ...
 
     def cached(
         self,
