@@ -129,6 +129,7 @@ def _parts(value: Any) -> Sequence[Any] | None:
     """Returns the contents of a collection, a record or a time. Returns None for any other value."""
     kind: Any = type(value)
     if kind is list or kind is tuple:
+        # mypy does not narrow `value` by `kind`. A `cast` would add a call for each list in a result.
         return value  # type: ignore[no-any-return]
     if kind is dict:
         return [*value, *value.values()]
