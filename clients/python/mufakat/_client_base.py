@@ -11,7 +11,7 @@ import os
 import socket
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from secrets import token_hex
 from types import TracebackType
 from typing import Any, Self
@@ -27,6 +27,7 @@ from ._handler import Handler
 from ._hold_checks import HoldChecker
 from ._isolation import Isolation
 from ._lock_renewals import Renewer
+from ._locking.acquisitions import Acquisitions
 from ._owners import Owners
 from ._system_threads import original
 from ._tasks import Background
@@ -95,6 +96,7 @@ class ClientBase:
         self.unbound_calls: Calls = self._calls_to({}, on_lost)
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
+        self._acquisitions = Acquisitions()
         self.hold_checker: HoldChecker = HoldChecker(self.background)
         self.renewer: Renewer = Renewer(self.unbound_calls, self.background)
         self.isolation: Isolation = Isolation()
@@ -126,6 +128,12 @@ class ClientBase:
         if loop is not self._loop:
             self._bind_to(loop)
         return self.unbound_calls
+
+    def acquiring(self) -> AbstractContextManager[None]:
+        """Encloses the acquisition of a lock, so that `close` ends it."""
+        # In a new event loop, reading `calls` replaces the closed `_acquisitions`.
+        _ = self.calls
+        return self._acquisitions.running()
 
     def _bind_to(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._loop is not None:
@@ -177,8 +185,12 @@ class ClientBase:
         return await self.calls.ask(operation, body or {}, changes=changes, wait=wait, key=key_of(key))
 
     async def close(self) -> None:
-        """Releases held locks, requeues buffered messages, finishes pending background requests, and disconnects."""
+        """Releases held locks, requeues buffered messages, finishes pending background requests, and disconnects.
+
+        A task that waits for a lock gets `Unavailable`.
+        """
         calls = self.calls
+        await self._acquisitions.close()
         for each in tuple(self.holders):
             each.on_closed()
         await self.wait_requests(CLOSE_SECONDS)

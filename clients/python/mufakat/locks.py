@@ -323,7 +323,8 @@ class Lock:
                 await asyncio.sleep(0)
             owner = self._client.owners.begin(asker, self.keys)
         try:
-            return await self._acquire(asker, owner)
+            with self._client.acquiring():
+                return await self._acquire(asker, owner)
         except BaseException:
             for key in self.keys:
                 self._client.owners.end(asker, key)
