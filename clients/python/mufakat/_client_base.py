@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Any, Self
 from weakref import WeakKeyDictionary, WeakSet
 
+from ._acquisitions import Acquisitions
 from ._arguments import addresses_of, key_of, seconds, token_of
 from ._connection.breaker import Breaker, RejectedKeys
 from ._connection.ca_file import ca_file_of
@@ -27,7 +28,6 @@ from ._handler import Handler
 from ._hold_checks import HoldChecker
 from ._isolation import Isolation
 from ._lock_renewals import Renewer
-from ._locking.acquisitions import Acquisitions
 from ._owners import Owners
 from ._system_threads import original
 from ._tasks import Background

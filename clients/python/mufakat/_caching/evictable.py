@@ -1,4 +1,4 @@
-"""Lets writes with the field `evictable` succeed at the nodes of an older release.
+"""Lets writes with the field `evictable` succeed at the nodes of 0.4.0.
 
 Omitting the field is safe. While such a node is a member, its group marks no value as a copy, so newer nodes ignore
 the field too. The group protects all these values when its upgrade is complete.

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from .._tasks import Body
-from ..errors import Unavailable
+from ._tasks import Body
+from .errors import Unavailable
 
 CLOSED = "The client was closed."
 
