@@ -1,5 +1,8 @@
 """Tests `CONFIG GET` and `CONFIG SET`."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 
 from mufakat_server.services.cache.request_limits import limits_of
@@ -58,3 +61,21 @@ async def test_resetstat_resets_the_counters_of_info(client):
 
 async def test_maxclients_is_the_limit_of_the_listener(client):
     assert await client("CONFIG", "GET", "maxclients") == [b"maxclients", b"100"]
+
+
+@pytest.mark.parametrize("setting", [("maxmemory-policy", "allkeys-lru"), ("notify-keyspace-events", "KEA")])
+async def test_a_setting_waits_until_the_node_has_started(redis, client, setting):
+    """Libraries set these at their own start, and do not retry. A new cluster is then still below the floor."""
+    is_waiting, is_open, index = asyncio.Event(), asyncio.Event(), redis.cluster.log.index
+
+    async def wait(deadline_ms):
+        is_waiting.set()
+        await is_open.wait()
+
+    redis.cluster.hosts["node1"].starting["cache"] = SimpleNamespace(wait=wait)
+    reply = asyncio.ensure_future(client("CONFIG", "SET", *setting))
+    await asyncio.wait_for(is_waiting.wait(), 30)
+    assert redis.cluster.log.index == index
+
+    is_open.set()
+    assert await reply == "OK"
