@@ -76,7 +76,8 @@ class WaitLists:
         """Keeps a waiter in the wait list of `source` during the block. `key` is the request's idempotency key.
         Raises ApiError 429 if too many wait."""
         if self.waiting >= WAITING_MAX:
-            raise refused("quota", f"{WAITING_MAX} consumers are already waiting at this node; try another node.")
+            detail = f"{WAITING_MAX} consumers are already waiting at this node; try another node."
+            raise refused("quota", detail, limit="node_waiting_max", limit_value=WAITING_MAX)
         wait_list = self._open(source)
         self._last_number += 1
         waiter = wait_list.waiters[self._last_number] = Waiter(wait_list, self._last_number)
@@ -154,6 +155,8 @@ class WaitLists:
                 "quota",
                 f"The consumers at this node would list more than {LISTED_NAMES_MAX} queues "
                 "(`node_listed_queues_max`); use a `prefix`, or try another node.",
+                limit="node_listed_queues_max",
+                limit_value=LISTED_NAMES_MAX,
             )
         self.listed_names += len(source.names)
         wait_list = WaitList(source, source.names)
