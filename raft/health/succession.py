@@ -68,6 +68,7 @@ class Succession:
         A stuck leader serves nobody, so any successor is better."""
         is_stuck = "stuck_disk" in causes
         healthy = {name for name, each in figures.items() if each.is_serving} - self._verdict.avoided
+        leaders = {each.leader for each in self._replicas}
         for replica in self._replicas:
             group = replica.group
             candidates = [each for each in replica.leadership.responsive_successors() if each in healthy]
@@ -77,6 +78,8 @@ class Succession:
             if not is_stuck:
                 is_kept = now_ms < self._kept_until_ms.get(group, 0)
                 candidates = [each for each in candidates if not is_kept and forecast.is_harmless(each)]
+                # The group's load would delay another group that the successor leads.
+                candidates = [each for each in candidates if each not in leaders] or candidates
             if candidates and self._transfer(replica, to := forecast.best(candidates), now_ms):
                 logger.warning("this node is sick, and transfers its leadership", group=group, to=to)
                 self._experiments[group] = _Experiment(to, forecast.worst_latencies_ms(), now_ms)

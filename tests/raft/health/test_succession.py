@@ -1,4 +1,4 @@
-"""Tests how the sick leader a follows up on its own transfer."""
+"""Tests how the sick leader a chooses its successor, and follows up on its own transfer."""
 
 from types import SimpleNamespace
 
@@ -16,16 +16,32 @@ def test_a_leadership_that_returns_stays_for_ten_minutes(avoided):
     leadership = SimpleNamespace(responsive_successors=lambda: "bc", maybe_start=lambda to: not transfers.append(to))
     members = Configuration(("a", "b", "c"))
     replica = SimpleNamespace(
-        id="a", group="lock", configuration=members, leadership=leadership, leader="b", leads=False
+        id="a", group="lock", configuration=members, leadership=leadership, leader="a", leads=False
     )
     succession = Succession([replica], verdict)
     succession.leave(["slow_network"], figures_of(), 0)
-    verdict.avoided = frozenset(avoided)
+    verdict.avoided, replica.leader = frozenset(avoided), "b"
 
     succession.review([], figures_of(slow_links=["bc"]), HARM_MS)
 
     assert succession.corrections == {"lock": "a"}
+    replica.leader = "a"
     succession.leave(["slow_network"], figures_of(), HARM_MS + FAILED_MS - 1)
     assert transfers == ["b"]
     succession.leave(["slow_network"], figures_of(), HARM_MS + FAILED_MS)
     assert transfers == ["b", "b"]
+
+
+@pytest.mark.parametrize(("other_leaders", "successor"), [("b", "c"), ("c", "b"), ("bc", "b")])
+def test_a_successor_that_leads_no_other_group_is_preferred(other_leaders, successor):
+    transfers = []
+
+    def replica(leader):
+        successors = "bc" if leader == "a" else ""
+        leadership = SimpleNamespace(responsive_successors=lambda: successors, maybe_start=transfers.append)
+        members = Configuration(("a", "b", "c"))
+        return SimpleNamespace(id="a", group=leader, configuration=members, leadership=leadership, leader=leader)
+
+    Succession([*map(replica, "a" + other_leaders)], Verdict("a")).leave(["slow_processor"], figures_of(), 0)
+
+    assert transfers == [successor]
