@@ -86,7 +86,7 @@ class BucketTimers:
     """Sorts buckets by `due_ms`. Each queue has a set of its own, so that a delete need not visit its buckets."""
 
     def __init__(self) -> None:
-        self._by_queue: dict[str, SortedSet[Bucket]] = {}
+        self.by_queue: dict[str, SortedSet[Bucket]] = {}
         #: The first bucket of each queue.
         self._firsts: SortedSet[Bucket] = SortedSet()
 
@@ -94,33 +94,33 @@ class BucketTimers:
         return self._firsts.first()
 
     def of(self, queue: str) -> Iterable[Bucket]:
-        return self._by_queue.get(queue, ())
+        return self.by_queue.get(queue, ())
 
     def starting_at(self, queue: str, due_ms: int, group: str) -> Iterable[Bucket]:
-        own = self._by_queue.get(queue)
+        own = self.by_queue.get(queue)
         return () if own is None else own.after(Bucket(due_ms, queue, group, used=-1))
 
     def add(self, bucket: Bucket) -> None:
-        if bucket.queue not in self._by_queue:
-            self._by_queue[bucket.queue] = SortedSet()
-        own = self._by_queue[bucket.queue]
+        if bucket.queue not in self.by_queue:
+            self.by_queue[bucket.queue] = SortedSet()
+        own = self.by_queue[bucket.queue]
         first = own.first()
         own.add(bucket)
         if first is None or bucket < first:
             self._replace_first(first, bucket)
 
     def remove(self, bucket: Bucket) -> None:
-        own = self._by_queue[bucket.queue]
+        own = self.by_queue[bucket.queue]
         was_first = own.first() is bucket
         own.remove(bucket)
         if was_first:
             self._replace_first(bucket, own.first())
         if not own:
-            del self._by_queue[bucket.queue]
+            del self.by_queue[bucket.queue]
 
     def take_parts(self, queue: str) -> list[list[Bucket]]:
         """Removes the buckets of a queue. Returns them in small parts, for the caller to free gradually."""
-        own = self._by_queue.pop(queue, SortedSet())
+        own = self.by_queue.pop(queue, SortedSet())
         self._replace_first(own.first(), None)
         return own.take_parts()
 

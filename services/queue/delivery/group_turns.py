@@ -75,7 +75,7 @@ class GroupTurns:
             if group is not None and group.active and queue.scopes is not None:
                 self._review(queue, name, group)
             if groups is None or group is None or group.active:
-                if queue.scopes is not None and queue.scopes.bucket_bytes:
+                if queue.name in self._limiter.blocking.by_queue:
                     self._limiter.stop_timer(queue, name, now_ms)
                 continue
             is_open = (

@@ -7,6 +7,7 @@ A dead letter from another queue has an ordinary place in its lane, but also a m
 """
 
 from collections.abc import Iterator
+from operator import attrgetter
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 
@@ -35,20 +36,24 @@ class Lanes:
     __slots__ = ("by_priority", "dead_letters")
 
     def __init__(self) -> None:
-        #: One lane per priority that was used, highest priority first.
-        self.by_priority: dict[int, Lane] = {}
+        #: One lane per priority that was used, highest priority first. A dict would take 200 bytes more per queue.
+        self.by_priority: tuple[Lane, ...] = ()
         #: Number of dead letters in the lanes.
         self.dead_letters = 0
 
     def of(self, priority: int) -> Lane:
         """Returns the lane, and creates it if necessary."""
-        if priority not in self.by_priority:
-            self.by_priority = dict(sorted([*self.by_priority.items(), (priority, Lane(priority))], reverse=True))
-        return self.by_priority[priority]
+        for lane in self.by_priority:
+            if lane.priority == priority:
+                return lane
+        lane = Lane(priority)
+        self.by_priority = tuple(sorted((*self.by_priority, lane), key=attrgetter("priority"), reverse=True))
+        return lane
 
     def add(self, message_id: int, message: Message, *, is_returned: bool, goes_first: bool = False) -> None:
         """`goes_first` puts a message that is not returned ahead of the others of its kind."""
-        lane = self.by_priority.get(message.priority) or self.of(message.priority)
+        lanes = self.by_priority
+        lane = lanes[-1] if lanes and lanes[-1].priority == message.priority else self.of(message.priority)
         if is_returned:
             lane.returned.add(message_id)
             if lane.returned_jobs is not None:
@@ -62,7 +67,7 @@ class Lanes:
 
     def mark(self, message_id: int, dead_letter: Message) -> None:
         """Hides a message of the lanes from `first_job`."""
-        lane = self.by_priority[dead_letter.priority]
+        lane = self.of(dead_letter.priority)
         self.dead_letters += 1
         if message_id not in lane.returned:
             lane.fresh.mark(message_id)
@@ -72,7 +77,8 @@ class Lanes:
         lane.returned_jobs.remove(message_id)
 
     def remove(self, message_id: int, message: Message, messages: MessageTable) -> None:
-        lane = self.by_priority[message.priority]
+        lanes = self.by_priority
+        lane = lanes[-1] if lanes[-1].priority == message.priority else self.of(message.priority)
         if self.dead_letters:
             self.dead_letters -= message.is_dead_letter
         if message.receipt and message_id in lane.returned:
@@ -83,7 +89,7 @@ class Lanes:
             lane.fresh.remove(message_id, messages.__contains__)
 
     def first(self, messages: MessageTable) -> Found | None:
-        for lane in self.by_priority.values():
+        for lane in self.by_priority:
             while (message_id := lane.returned.first() or lane.fresh.first()) is not None:
                 if (message := messages.get(message_id)) is not None:
                     return message_id, message
@@ -92,7 +98,7 @@ class Lanes:
 
     def first_job(self, messages: MessageTable) -> Found | None:
         """Like `first`, but skips the dead letters."""
-        for lane in self.by_priority.values():
+        for lane in self.by_priority:
             returned = lane.returned if lane.returned_jobs is None else lane.returned_jobs
             if (message_id := returned.first() or lane.fresh.first_unmarked(messages.__contains__)) is not None:
                 return message_id, messages[message_id]
@@ -100,7 +106,7 @@ class Lanes:
 
     def heads(self, messages: MessageTable, *, both: bool) -> Iterator[int]:
         """Yields the first id of each lane. With `both`, the first id behind its returned messages follows."""
-        for lane in self.by_priority.values():
+        for lane in self.by_priority:
             if (returned := lane.returned.first()) is not None:
                 yield returned
             if (both or returned is None) and (fresh := lane.fresh.head(messages.__contains__)) is not None:
@@ -108,5 +114,5 @@ class Lanes:
 
     def take_parts(self) -> list[object]:
         """Removes all ids. Returns the old data in small parts, for the caller to free gradually."""
-        lanes, self.by_priority, self.dead_letters = self.by_priority.values(), {}, 0
+        lanes, self.by_priority, self.dead_letters = self.by_priority, (), 0
         return [part for lane in lanes for part in (*lane.fresh.parts(), *lane.returned.take_parts())]

@@ -39,7 +39,7 @@ class DeliveryCopy:
         self._orders: list[tuple[str, int, FrozenFifo, bool]] = []
         self._rest: list[Iterable[list[Any]]] = [dispatcher.lists.records()]
         for name, queue in store.queues.items():
-            lanes = queue.lanes.by_priority.values()
+            lanes = queue.lanes.by_priority
             if queue.ready > queue.held_up:
                 has_stale = (
                     sum([len(lane.fresh) + len(lane.returned) for lane in lanes]) > queue.ready - queue.held_up
@@ -133,7 +133,7 @@ class DeliveryRestorer:
         for queue in store.queues.values():
             store.dispatcher.count_dead_letter_queue(queue, queue.settings.dead_letter_queue, 1)
             if queue.groups is not None:
-                for lane in queue.lanes.by_priority.values():
+                for lane in queue.lanes.by_priority:
                     self._dead_letters += self._activate_all(queue, lane.fresh)
         for message_id in self._dead_letters:
             message = store.messages[message_id]

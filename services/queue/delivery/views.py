@@ -51,7 +51,7 @@ def places(queue: Queue, after: tuple[int, int, bool, int] | None) -> Iterator[P
     """Yields the offered messages after a `Place` in delivery order, and then the held-up ones. Some of the ids may
     belong to removed messages."""
     after_id, priority, was_requeued, _ = after or Place(0)
-    for lane in queue.lanes.by_priority.values():
+    for lane in queue.lanes.by_priority:
         returned, fresh = iter(lane.returned), iter(lane.fresh.copy())
         if after is not None and lane.priority >= priority:
             if lane.priority > priority:
@@ -69,7 +69,7 @@ def places(queue: Queue, after: tuple[int, int, bool, int] | None) -> Iterator[P
 
 def upcoming(queue: Queue) -> Iterator[int]:
     """Yields the ids of all `places`, at a lower cost."""
-    for lane in queue.lanes.by_priority.values():
+    for lane in queue.lanes.by_priority:
         yield from chain(lane.returned, lane.fresh)
     if queue.groups is not None:
         yield from map(queue.groups.id_at, queue.groups.waiting.after(0))

@@ -60,7 +60,7 @@ def test_first_page_is_found_without_sorting_all_messages(queue, state):
     queue.advance(10)
     queue.advance(10)
     held = queue.machine.store.queues["q"]
-    for lane in held.lanes.by_priority.values():
+    for lane in held.lanes.by_priority:
         lane.returned = type(lane.returned)([CountedId(id) for id in lane.returned])
     held.dead = type(held.dead)([CountedId(id) for id in held.dead])
     held.delayed = type(held.delayed)([CountedId(id) for id in held.delayed])
