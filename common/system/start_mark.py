@@ -5,7 +5,6 @@ The operating system reuses process ids, but an id together with its start mark 
 
 import os
 import subprocess
-from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 
@@ -44,10 +43,10 @@ def _from_proc(pid: int) -> str | None:
     return None if state in "ZX" else f"{_boot_id()}/{started_ticks}"
 
 
-def mark_from_ps(pid: int, environ: Mapping[str, str] = _PS_ENVIRON) -> str | None:
+def mark_from_ps(pid: int) -> str | None:
     """Returns the start mark on a system without /proc (macOS)."""
     result = subprocess.run(
-        ["ps", "-o", "stat=,lstart=", "-p", str(pid)], capture_output=True, text=True, check=False, env=environ
+        ["ps", "-o", "stat=,lstart=", "-p", str(pid)], capture_output=True, text=True, check=False, env=_PS_ENVIRON
     )
     state, _, started = result.stdout.strip().partition(" ")
     return None if result.returncode or not state or state.startswith("Z") else started.strip()

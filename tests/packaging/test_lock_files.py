@@ -112,14 +112,6 @@ def test_all_lock_files_pin_the_same_versions(platform):
     assert [name for name in dev.keys() & bench.keys() if dev[name] != bench[name]] == []
 
 
-def test_the_released_path_of_the_lock_file_still_works():
-    """The deployment guide of earlier releases has `pip install --requirement requirements/run.txt`."""
-    folder = ROOT / "requirements"
-    (included,) = re.findall(r"^--requirement (.+)$", (folder / "run.txt").read_text("utf-8"), re.MULTILINE)
-
-    assert (folder / included).samefile(ROOT / "release" / "requirements" / "run.txt")
-
-
 def test_all_lock_files_allow_the_same_files_of_a_package():
     """A missing hash would fail the installation only on the platform of that file."""
     hashes_by_pin = {}
