@@ -59,7 +59,7 @@ class SpaceStatus:
 
     #: The last successful measurement of the space on the data directory's file system.
     disk_space: DiskSpace | None = None
-    #: A voter whose short disk stops the sends, according to the members' last reports. Empty if there is none.
+    #: A voter that has just reported a short disk, or "". It stops the sends until the leader's entry can arrive.
     short_node: str = ""
     #: Learns after each measurement whether this node's disk stops the sends. Set by the queue service.
     on_disk_measured: Callable[[bool], None] | None = None

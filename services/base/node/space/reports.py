@@ -20,6 +20,8 @@ from .old_members import OldMembers
 BEACON = b"space"
 #: A node repeats an unchanged report at this interval. A report is recent for `VALID_MS`.
 REPEAT_MS, VALID_MS = 1_000, 15_000
+#: A node stops the sends for this long without the leader's entry. The leader may not hear the short node at all.
+UNCONFIRMED_MS = 10_000
 #: The leader ignores a change below `unused room // UNUSED_DIVISOR` or `room // WHOLE_DIVISOR`, to save log entries.
 UNUSED_DIVISOR, WHOLE_DIVISOR = 4, 64
 #: For the same reason, it records the files of absent voters only in steps of this size.
@@ -39,6 +41,8 @@ class GroupReports:
         self._assumed: dict[str, Report] = {}
         #: The time of the next repetition, and the index that must be committed by then.
         self._due_ms = self._due_index = 0
+        #: The time until which the decision stops the sends at this node, whatever the log says.
+        self._unconfirmed_until_ms = 0
         self._is_proposing = False
         self._old_members = OldMembers(node, VALID_MS)
         node.peers.receive_beacons(BEACON, self._on_beacon)
@@ -98,11 +102,14 @@ class GroupReports:
         node, configuration = self._node, self._node.configuration
         members = {name: self._member(name, own) for name in configuration.members if name != node.id}
         members[node.id] = Member(own)
+        if not self.decision.short_node or not node.leader:
+            self._unconfirmed_until_ms = node.now_ms() + UNCONFIRMED_MS
         self.decision = decide(
             node.id, configuration.voters, members, leader=node.leader, is_backlog=self._is_backlog
         )
         if self._is_backlog:
-            self._context.space.short_node = self.decision.short_node
+            is_early = node.now_ms() < self._unconfirmed_until_ms
+            self._context.space.short_node = self.decision.short_node if is_early else ""
         if not node.leads or not node.has_applied_term() or not node.machine.has_state:
             return
         if node.leader_log.last_index() < self.decision.wanted_index:
