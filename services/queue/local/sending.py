@@ -48,8 +48,9 @@ async def _check_nodes(call: Call[QueueMachine], command: Send, asked: Send) -> 
     if shortage(call.context, call.node(), queues) is None:
         return
     has_dedup_ids = all(each.dedup_id for each in messages_of(command))
-    if call.given_key is not None or isinstance(command, AckThen) or has_dedup_ids:
-        # An earlier attempt may be in the log, but not applied here yet. An entry without effect waits for it.
+    if call.given_key is not None or isinstance(command, AckThen) or has_dedup_ids or not call.node().leader:
+        # An earlier attempt or the end of the shortage may be in the log, but not applied here yet. An entry without
+        # effect waits for it.
         await call.replicate_without_key(ReportDisk("", is_short=False))
     error = shortage(call.context, call.node(), queues)
     if error is not None and not call.has_stored_response(asked) and _adds_data(store_of(call.node()), command):

@@ -110,3 +110,29 @@ def test_sends_resume_after_the_node_with_the_short_disk_has_stopped(world):
     world.sleep(16)
 
     assert push(world, leader.name)["ok"]
+
+
+def test_a_short_disk_that_only_a_follower_hears_of_stops_no_sends(world):
+    leader, short, third = leader_first(world, "queue")
+    shorten(world, short)
+
+    world.cut(short.name, leader.name)
+    world.sleep(17)
+
+    assert push(world, leader.name)["ok"] and push(world, third.name)["ok"]
+    world.mend()
+    world.sleep(6)
+    assert [push(world, name)["reason"] for name in world.nodes] == ["quota"] * 3
+
+
+def test_a_node_without_a_leader_does_not_report_a_shortage_that_has_ended(world):
+    """Its clients must try another node, which they do not after a 429."""
+    leader, short, isolated = leader_first(world, "queue")
+    shorten(world, short)
+
+    world.isolate(isolated.name)
+    short.heal()
+    world.sleep(6)
+
+    assert push(world, leader.name)["ok"]
+    assert push(world, isolated.name)["reason"] == "no_quorum"
