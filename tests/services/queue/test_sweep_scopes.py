@@ -3,8 +3,7 @@
 import pytest
 from msgspec.structs import astuple
 
-from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import (
@@ -225,12 +224,12 @@ def test_delete_of_log_version_9_resets_the_settings_in_its_last_step(queue, las
 
 
 @pytest.mark.parametrize("started_in", [9, KNOWN])
-async def test_settings_survive_a_background_delete(not_upgraded, started_in):
-    served, log = not_upgraded, not_upgraded.node.log
-    for command in (RaiseVersion(started_in), Configure("q", visibility_ms=7_000), *[Enqueue("q", b"1")] * 4):
-        log.apply(command)
-    assert "sweep_id" in served.node.apply(encode_command(StartSweep("delete", ("q",))))
-    served.upgrade()
+async def test_settings_survive_a_background_delete(queue, served, started_in):
+    queue.version, queue.time_ms, log = started_in, 0, served.node.log
+    queue(Configure("q", visibility_ms=7_000))
+    put(queue, "q", b"1", b"2", b"3", b"4")
+    start(queue, DELETE)
+    served.node.machine.inner.restore(queue.state())
 
     await served.ok("config", {"queue": "q", "paused": True})
     for _ in range(4):
