@@ -355,7 +355,10 @@ def test_no_folder_of_the_queue_service_has_more_than_20_modules():
 def test_the_indexes_of_delivery_are_private():
     """Then only that package can decide whether a message may be delivered."""
     package, owner_of_fields = "services.queue.delivery", "services.queue.replicated.state"
-    public = [f"{package}.{each}" for each in ("dequeuing", "dispatcher", "moving", "queue_sets", "records", "views")]
+    public = [
+        f"{package}.{each}"
+        for each in ("dequeuing", "dispatcher", "group_views", "moving", "queue_sets", "records", "views")
+    ]
     outside = modules_in("services", but=(package, owner_of_fields))
     private = re.compile(r"(queue|queues\[.*\])\.(lanes|groups|scopes)|dispatcher\.(limiter|group_turns|turns)")
     users = [module for module in outside if any(within(name, "services.queue") for name in (module, *names(module)))]

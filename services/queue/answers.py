@@ -323,9 +323,9 @@ class PeekedMessage(Struct):
 
 
 class Peeked(Answer, kw_only=True):
-    """Ready messages are listed in delivery order, all others by id. Pass `next` as `after` to get the next page;
-    it is null on the last page. If the request has a filter, a page may be empty although more pages follow.
-    `state` is null if the request names an unknown `msg_id`."""
+    """Ready messages are listed in delivery order, those of one `group` oldest first, and all others by id. Pass
+    `next` as `after` to get the next page; it is null on the last page. If the request has a filter, a page may be
+    empty although more pages follow. `state` is null if the request names an unknown `msg_id`."""
 
     queue: str
     state: StateName | None

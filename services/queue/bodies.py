@@ -76,6 +76,8 @@ Hold = Annotated[
     Literal["group", "queue"] | None, Meta(description="stop the message's whole group or queue during the `delay`")
 ]
 Headers = Annotated[dict[str, Raw] | None, Meta(description="metadata that is delivered with the payload")]
+#: Null is invalid, so that a client's missing value does not select the whole queue.
+OnlyGroup = Annotated[Name | UnsetType, Meta(description="only this message group")]
 Consumer = Annotated[Name | None, Meta(description="consumer name, shown by peek; default: its address")]
 
 
@@ -269,6 +271,7 @@ class PurgeBody(Struct, forbid_unknown_fields=True):
 
     queue: Name
     state: Annotated[StateName | None, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = None
+    group: OnlyGroup = UNSET
     background: InBackground = False
 
 
@@ -284,6 +287,7 @@ class RedriveBody(Struct, forbid_unknown_fields=True):
         Annotated[list[MsgId], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000 ids; default: all")]
         | None
     ) = None
+    group: OnlyGroup = UNSET
     background: InBackground = False
 
 
@@ -294,6 +298,7 @@ class SweepsQuery(Struct, forbid_unknown_fields=True):
 
 class StatsQuery(Struct, forbid_unknown_fields=True):
     queue: Name = QUEUE_DEFAULT
+    group: OnlyGroup = UNSET
 
 
 class PeekQuery(Struct, forbid_unknown_fields=True):
@@ -305,6 +310,7 @@ class PeekQuery(Struct, forbid_unknown_fields=True):
         str, Meta(max_length=SEARCH_TEXT_MAX, description="text that the payload must contain; case-sensitive")
     ] = ""
     msg_id: Annotated[MsgId | None, Meta(description="show only this message, in any queue and state")] = None
+    group: OnlyGroup = UNSET
 
 
 def milliseconds(seconds: float | None) -> int:
@@ -463,9 +469,13 @@ def plain_payload(value: Raw, field: str, value_bytes_max: int) -> bytes:
 def purge_of(body: PurgeBody, *, name_bytes_max: int) -> Purge:
     """Builds a `Purge`. Without a `state`, messages in flight are kept, as in RabbitMQ."""
     check_name(body.queue, "queue", name_bytes_max, is_new=False)
-    if body.state is None:
-        return Purge(body.queue, (READY, DELAYED, DEAD))
-    return Purge(body.queue, (STATES.index(body.state),))
+    states = (READY, DELAYED, DEAD) if body.state is None else (STATES.index(body.state),)
+    return Purge(body.queue, states, group=only_group(body.group, name_bytes_max))
+
+
+def only_group(group: str | UnsetType, name_bytes_max: int) -> str:
+    """Validates the message group to which a request is limited. Returns "" if the request names none."""
+    return "" if group is UNSET else check_name(group, "group", name_bytes_max, is_new=False)
 
 
 def cursor_after(body: PeekQuery) -> Cursor | None:

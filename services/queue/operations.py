@@ -58,6 +58,7 @@ from .answers import (
 from .config_bodies import ConfigBody, configure_of
 from .delivery.queue_sets import Source
 from .exception_listing import Exceptions, ExceptionsQuery, exceptions_of
+from .group_listing import GroupsQuery, GroupStats, LargestGroups, largest_of, stats_of
 from .inspection import queries
 from .inspection.query_results import PeekResult
 from .local.consuming import can_send, consume, count_deliveries, dequeue_of
@@ -375,16 +376,27 @@ async def config(call: Call[QueueMachine], body: ConfigBody) -> Configured | Not
 
 
 @queue.answers("queue.stats", get("/queue/stats"), names=fields("queue"), refuses=READ, example={"queue": "jobs"})
-async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats:
-    """Show the statistics of a queue.
+async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats | GroupStats:
+    """Show the statistics of a queue, or of one `group`.
 
     The response has message counts by state, sizes in bytes, counters and settings.
     """
     check_queue_name(call, body.queue)
+    group = bodies.only_group(body.group, call.context.settings.name_bytes_max)
     machine = await call.linearizable()
     node = call.node()
+    if group:
+        return stats_of(machine.store, body.queue, group, node.cluster_time_ms())
     shown = queries.Shown.under(machine.limits, node.machine.version)
     return msgspec.convert(queries.describe(machine.store, body.queue, node.cluster_time_ms(), shown), Stats)
+
+
+@queue.answers("queue.groups", get("/queue/groups"), names=fields("queue"), refuses=READ, example={"queue": "jobs"})
+async def groups(call: Call[QueueMachine], body: GroupsQuery) -> LargestGroups:
+    """List the message groups of a queue that have the most ready messages."""
+    check_queue_name(call, body.queue)
+    machine = await call.linearizable()
+    return await largest_of(machine.store, body, call.node().cluster_time_ms())
 
 
 @queue.answers(
@@ -422,10 +434,10 @@ async def activity(call: Call[QueueMachine], body: listing.ActivityQuery) -> Act
 async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
     """Show messages without delivering them.
 
-    You can page through a state, search the payloads for a text, or look up one message by its id.
+    You can page through a state or a `group`, search the payloads for a text, or look up one message by its id.
     """
     check_queue_name(call, body.queue)
-    after = bodies.cursor_after(body)
+    after, group = bodies.cursor_after(body), bodies.only_group(body.group, call.context.settings.name_bytes_max)
     machine = await call.linearizable()
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
     version = call.node().machine.version
@@ -433,7 +445,7 @@ async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
         found = queries.find(
             machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms, version=version
         )
-        if found is None:
+        if found is None or group not in ("", found["messages"][0].get("group")):
             return Peeked(queue=body.queue, state=None, messages=[], next=None)
         await _load_peeked(call, found)
         return Peeked(queue=found["queue"], state=found["state"], messages=peeked_of(found["messages"]), next=None)
@@ -447,6 +459,7 @@ async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
         body.contains,
         wall_ms=wall_ms,
         version=version,
+        group=group,
     )
     await _load_peeked(call, page)
     page = queries.matching(page, body.limit, body.contains)

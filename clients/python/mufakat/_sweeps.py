@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._client_base import ClientBase
+from ._connection.unsupported import ask_if_supported
 from .errors import OutcomeUnknown, Overloaded, Unavailable
 
 #: Called with the number of processed messages and the number of messages at the start.
@@ -23,16 +24,16 @@ async def sweep(
     Raises:
         OutcomeUnknown: the cluster stopped responding after the start.
     """
-    answer = await client.calls.ask(operation, {**body, "background": True})
+    answer = await ask_if_supported(client.calls, operation, {**body, "background": True}, "group")
     if "sweep_id" not in answer:
         return answer
     del answer["count"]
-    queue = {"queue": body["queue"]}
     try:
-        ended = await _wait_end(client, {**queue, "sweep_id": answer.pop("sweep_id")}, progress)
+        ended = await _wait_end(client, {"queue": body["queue"], "sweep_id": answer.pop("sweep_id")}, progress)
         if operation != "queue.redrive":
             return {**answer, "purged": ended["done"]}
-        stats = await client.calls.ask("queue.stats", queue, changes=False)
+        subject = {name: body[name] for name in ("queue", "group") if name in body}
+        stats = await client.calls.ask("queue.stats", subject, changes=False)
     except (Unavailable, Overloaded) as error:
         detail = f"`{operation}` has started, and the cluster will finish it. Its progress is unknown: {error.detail}"
         raise OutcomeUnknown(detail, reason="outcome_unknown") from error

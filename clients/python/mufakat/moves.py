@@ -8,7 +8,9 @@ from typing import Any
 
 from ._arguments import text
 from ._client_base import ClientBase
+from ._connection.unsupported import ask_if_supported
 from .errors import Refused
+from .queue_admin import subject_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +25,7 @@ class Move:
         trouble: the cause of a failure: `queue_full`, `queue_gone`, or `no_source` (`to` is None, but a message has
             no original queue to return to).
         blocked: true while the move waits for a message group whose first message is in flight or delayed.
+        group: the only message group that the move takes, or None.
     """
 
     id: str
@@ -35,6 +38,7 @@ class Move:
     state: str
     trouble: str | None
     blocked: bool = False
+    group: str | None = None
 
 
 class Moving:
@@ -43,7 +47,7 @@ class Moving:
     name: str
     client: ClientBase
 
-    async def move(self, to: str | None = None, *, per_second: int | None = None) -> str:
+    async def move(self, to: str | None = None, *, per_second: int | None = None, group: str | None = None) -> str:
         """Starts moving the ready messages of this queue. The move continues even if this program exits::
 
             await mk.queue("letters").move("jobs", per_second=50)
@@ -53,19 +57,20 @@ class Moving:
         Args:
             to: the target queue. By default, each message returns to the queue in which it became a dead letter.
             per_second: the maximum number of messages per second.
+            group: move only the messages of this message group.
 
         Returns:
             The id of the move.
 
         Raises:
-            Refused: another move from this queue is running.
+            Refused: another move from this queue is running, or some nodes do not support `group` yet.
         """
-        body: dict[str, Any] = {"queue": self.name}
+        body = subject_of(self.name, group)
         if to is not None:
             body["to"] = text(to, "to")
         if per_second is not None:
             body["per_second"] = per_second
-        answer = await self.client.calls.ask("queue.move", body)
+        answer = await ask_if_supported(self.client.calls, "queue.move", body, "group")
         if not answer["ok"]:
             raise Refused(
                 f"The move {answer['move_id']} from `{self.name}` is still running: wait for it, or cancel it.",
@@ -96,4 +101,5 @@ def _move(row: dict[str, Any]) -> Move:
         row["state"],
         row.get("trouble"),
         row.get("blocked", False),
+        row.get("group"),
     )

@@ -9,6 +9,7 @@ from typing import Any
 
 from ._arguments import check_limit, group_of, several
 from ._client_base import ClientBase
+from ._connection.unsupported import ask_if_supported, unsupported
 from ._sweeps import Progress, sweep
 from ._values import from_stored
 from .errors import Refused
@@ -37,6 +38,7 @@ class DeadLetter:
         reason: the cause of the failure, if one was recorded.
         consumer: the last consumer that received the message.
         headers: the headers that were sent with the payload.
+        group: the message group.
     """
 
     id: str
@@ -46,6 +48,7 @@ class DeadLetter:
     reason: str | None = None
     consumer: str | None = None
     headers: Mapping[str, Any] = field(default_factory=dict)
+    group: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +82,13 @@ def _dead_letter(fields: Mapping[str, Any]) -> DeadLetter:
         failed.get("reason"),
         failed.get("consumer"),
         fields.get("headers", {}),
+        fields.get("group"),
     )
+
+
+def subject_of(queue: str, group: str | None) -> dict[str, Any]:
+    """Returns the request fields that name a queue, or one of its message groups."""
+    return {"queue": queue} if group is None else {"queue": queue, "group": group_of(group)}
 
 
 class DeadLetters:
@@ -89,32 +98,37 @@ class DeadLetters:
         self._client = client
         self._queue = queue
 
-    async def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
+    async def list(
+        self, limit: int = 100, *, after: str = "", contains: str = "", group: str | None = None
+    ) -> list[DeadLetter]:
         """Returns up to `limit` dead letters, oldest first.
 
         Args:
             after: return only dead letters after the one with this id.
             contains: return only dead letters whose JSON payload contains this text (case-sensitive).
+            group: return only the dead letters of this message group.
         """
         found: list[DeadLetter] = []
-        body: dict[str, Any] = {"queue": self._queue, "state": "dead"}
+        body = subject_of(self._queue, group) | {"state": "dead"}
         body |= {"contains": contains} if contains else {}
         while True:
             body |= {"after": after} if after else {}
             body["limit"] = min(limit - len(found), PAGE_MAX)
-            page = await self._client.calls.ask("queue.peek", body, changes=False)
+            page = await ask_if_supported(self._client.calls, "queue.peek", body, "group", changes=False)
             found += map(_dead_letter, page["messages"])
             if len(found) >= limit or not page.get("next"):
                 return found
             after = page["next"]
 
-    async def redrive(self, ids: Iterable[str] | None = None, *, progress: Progress | None = None) -> int:
+    async def redrive(
+        self, ids: Iterable[str] | None = None, *, group: str | None = None, progress: Progress | None = None
+    ) -> int:
         """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number.
 
-        If the queue becomes full, the rest stay dead letters, and a warning is logged. `progress` works as in
-        `Queue.purge`. If the cluster uses access tokens, this requires the role `admin`.
+        If the queue becomes full, the rest stay dead letters, and a warning is logged. `group` and `progress` work
+        as in `Queue.purge`. If the cluster uses access tokens, this requires the role `admin`.
         """
-        body: dict[str, Any] = {"queue": self._queue}
+        body = subject_of(self._queue, group)
         if ids is not None:
             body["msg_ids"] = [*several(ids, "ids")]
             if not body["msg_ids"]:
@@ -192,14 +206,20 @@ class Administering:
                 return found
             body["after"] = page["next"]
 
-    async def purge(self, state: str | None = None, *, progress: Progress | None = None) -> int:
+    async def purge(
+        self, state: str | None = None, *, group: str | None = None, progress: Progress | None = None
+    ) -> int:
         """Removes messages and returns their number. With access tokens, this requires the role `admin`.
 
         Args:
             state: `ready`, `delayed`, `dead` or `in_flight`. By default, all except `in_flight`.
+            group: remove only the messages of this message group.
             progress: called repeatedly during a large purge, with the number removed so far and the total.
+
+        Raises:
+            Refused: some nodes do not support `group` yet (`reason` is `unsupported`). Nothing was removed.
         """
-        body = {"queue": self.name} | ({} if state is None else {"state": state})
+        body = subject_of(self.name, group) | ({} if state is None else {"state": state})
         return int((await sweep(self.client, "queue.purge", body, progress))["purged"])
 
     async def delete(self, *, force: bool = False, progress: Progress | None = None) -> int:
@@ -216,6 +236,25 @@ class Administering:
             logger.warning("queue %r will be recreated by schedules: %s", self.name, ", ".join(answer["schedules"]))
         return int(answer["purged"])
 
-    async def stats(self) -> dict[str, Any]:
-        """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""
-        return await self.client.calls.ask("queue.stats", {"queue": self.name}, changes=False)
+    async def stats(self, *, group: str | None = None) -> dict[str, Any]:
+        """Returns the statistics of the queue, or of one message group: `ready`, `in_flight`, `delayed`, `dead` and
+        more."""
+        body = subject_of(self.name, group)
+        return await ask_if_supported(self.client.calls, "queue.stats", body, "group", changes=False)
+
+    async def largest_groups(self, limit: int = 20) -> list[dict[str, Any]]:
+        """Returns the statistics of the message groups with the most ready messages, largest first.
+
+        Args:
+            limit: the maximum number of groups, up to 1,000.
+
+        Raises:
+            Refused: the node is too old (`reason` is `unsupported`).
+        """
+        try:
+            answer = await self.client.calls.ask("queue.groups", {"queue": self.name, "limit": limit}, changes=False)
+        except Refused as error:
+            if error.reason == "no_such_route":
+                raise unsupported("queue.groups") from error
+            raise
+        return [*answer["groups"]]

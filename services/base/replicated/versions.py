@@ -153,7 +153,8 @@ MIXED_SLOTS_SINCE = 20
 #: `ReportDisk` for its disk.
 REPORTS_SINCE = 20
 
-# Version 21. Queue: `until_started` of `Enqueue`, `EnqueueBatch`, `AckThen` and `Schedule`.
+# Version 21. Queue: `until_started` of `Enqueue`, `EnqueueBatch`, `AckThen` and `Schedule`; `group` of `Purge`,
+# `Redrive` and `Move`.
 #: Queue: a message group whose concurrency is not 1 has no order. Only its running jobs take places, its retries take
 #: its turn, and priorities apply within it.
 UNORDERED_GROUPS_SINCE = 21
@@ -165,6 +166,8 @@ DEAD_MARK_SINCE = 21
 OWN_BUCKETS_SINCE = 21
 #: Queue: a snapshot has the log version, because reads depend on it.
 STORED_VERSION_SINCE = 21
+#: Queue: a new move finds all message groups that a limit, pause or hold stops. Before, it finds only the oldest.
+WAITING_GROUPS_SINCE = 21
 
 
 class UnknownCommand(ValueError):

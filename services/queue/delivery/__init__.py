@@ -1,4 +1,5 @@
 """Decides which message is delivered next, and when. `DESIGN.md` follows one dequeue through the modules.
 
-Other code uses `dispatcher`, `dequeuing`, `moving`, `queue_sets`, `records` and `views`. The rest is private.
+Other code uses `dispatcher`, `dequeuing`, `group_views`, `moving`, `queue_sets`, `records` and `views`. The rest is
+private.
 """

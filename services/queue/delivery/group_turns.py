@@ -74,6 +74,8 @@ class GroupTurns:
             group = None if groups is None else groups.ready_of(name)
             if group is not None and group.active and queue.scopes is not None:
                 self._review(queue, name, group)
+            if queue.move_scope is not None and queue.scopes is not None and group is not None and group.waiting:
+                queue.move_scope.note_waiting(name, group.first_waiting() or 0)
             if groups is None or group is None or group.active:
                 if queue.name in self._limiter.blocking.by_queue:
                     self._limiter.stop_timer(queue, name, now_ms)
@@ -123,7 +125,7 @@ class GroupTurns:
 
     def _offer(self, queue: Queue, message_id: int, message: Message, *, is_returned: bool) -> None:
         # A move's message goes ahead of the newer ones. Otherwise a slow move would never finish this group.
-        scope = queue.move_scope
+        scope = None if queue.move_scope is None or queue.move_scope.group else queue.move_scope
         goes_first = scope is not None and queue.ready > scope.ready and scope.includes(message_id, message)
         queue.lanes.add(message_id, message, is_returned=is_returned, goes_first=goes_first)
         queue.held_up -= 1

@@ -75,13 +75,15 @@ class MessageGroup(Struct, gc=False):
 class MessageGroups:
     """The message groups of one queue. `enter` and `leave` follow each state change of their messages."""
 
-    __slots__ = ("_ids", "_in_progress", "_ready", "_retrying", "_unsorted", "_waiting", "passed")
+    __slots__ = ("_delayed", "_ids", "_in_progress", "_ready", "_retrying", "_unsorted", "_waiting", "passed")
 
     def __init__(self) -> None:
         #: Number of messages in progress by message group. Counts of 0 are not stored.
         self._in_progress: TextDict[int] = TextDict(starts_small=True)
         #: The part of them that waits for a retry.
         self._retrying: TextDict[int] = TextDict(starts_small=True)
+        #: Number of delayed messages that keep their position, by message group. Counts of 0 are not stored.
+        self._delayed: TextDict[int] = TextDict(starts_small=True)
         #: Message ids by position, for the ready messages whose position is not their id.
         self._ids: NumberDict[int] = NumberDict()
         #: The message groups that have a waiting or active message.
@@ -118,6 +120,7 @@ class MessageGroups:
                 self._retrying[group] = (self._retrying.get(group) or 0) + 1
         elif message.state == DELAYED and message.details.keeps_position:
             self._wait(group, message_id - message.priority * POSITIONS)
+            self._delayed[group] = (self._delayed.get(group) or 0) + 1
 
     def note_waiting(self, ids: Sequence[int]) -> None:
         """Registers waiting messages from a snapshot. `enter_all` later adds them to their message groups."""
@@ -147,6 +150,8 @@ class MessageGroups:
         is_ready = message.state == READY
         if not is_ready and not (message.state == DELAYED and message.details.keeps_position):
             return False
+        if not is_ready and (count := self._delayed.pop(group) - 1):
+            self._delayed[group] = count
         position = message.details.position or message_id
         if message.details.position:
             del self._ids[position]
@@ -173,6 +178,19 @@ class MessageGroups:
         count = self._in_progress.get(group)
         return count - (self._retrying.get(group) or 0) if count else 0
 
+    def ready_count(self, group: str) -> int:
+        ready = self._ready.get(group)
+        return 0 if ready is None else len(ready.waiting) + bool(ready.active) - (self._delayed.get(group) or 0)
+
+    def positions(self, group: str, after: int = 0) -> Iterator[int]:
+        """Yields the positions above `after` of a group's active and waiting messages, in ascending order."""
+        if (ready := self._ready.get(group)) is None:
+            return iter(())
+        return merge([ready.active] if ready.active > after else [], ready.positions(after))
+
+    def name_parts(self) -> Iterator[list[str]]:
+        return map(list, [*self._ready.parts])
+
     def is_free(self, group: str, ready: MessageGroup) -> bool:
         """Returns True if the message group has no active message and no message in progress."""
         return group not in self._in_progress and not ready.active
@@ -183,7 +201,7 @@ class MessageGroups:
 
     def take_parts(self) -> list[object]:
         """Returns the data in small parts, for the caller to free gradually. Do not use this object afterwards."""
-        tables = (self._in_progress, self._retrying, self._ready, self._waiting)
+        tables = (self._in_progress, self._retrying, self._delayed, self._ready, self._waiting)
         return [*self._ids.parts.values(), *(part for table in tables for part in table.take_parts())]
 
     def _wait(self, group: str, rank: int) -> None:

@@ -22,12 +22,13 @@ from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, KNOW
 
 from ..admission.capacity import unset_max_bytes
 from ..admission.dead_letters import fullest
-from ..delivery import views
+from ..delivery import group_views, views
 from ..delivery.views import HELD_UP, LimitName
 from ..replicated.limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
 from ..replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
 from ..replicated.state import Queue, QueueSettings, iter_sorted
 from ..replicated.store import QueueStore
+from . import by_group
 from .query_results import (
     DescribeResult,
     FindResult,
@@ -263,10 +264,12 @@ def peek(
     *,
     wall_ms: int,
     version: int = KNOWN,
+    group: str = "",
 ) -> PeekResult:
     """Returns one page of the messages in `state` that have the text `contains` in their payload.
 
-    `next` is the cursor for the next page, or None on the last page. With `contains`, any page may be empty.
+    `next` is the cursor for the next page, or None on the last page. With `contains` or `group`, any page may be
+    empty.
     A search lists all messages whose payload is on disk. Load these payloads, and then call `matching`.
     """
     queue = store.queues.get(name)
@@ -275,7 +278,7 @@ def peek(
     cursors: list[Cursor] = []
     page: PeekResult = {"messages": messages, "next": None}
     last, size, unchecked = after, 0, 0
-    for scanned, cursor in enumerate(() if queue is None else _cursors(queue, state, after)):
+    for scanned, cursor in enumerate(() if queue is None else _cursors(queue, state, after, group)):
         is_full = len(messages) - unchecked >= limit or unchecked >= UNCHECKED_MAX
         if is_full or scanned >= SCANNED_MAX or size >= DELIVERY_BYTES_MAX:
             assert last is not None, "at least one message was scanned"
@@ -283,6 +286,8 @@ def peek(
             break
         last = cursor
         message = store.messages.get(cursor.msg_id)
+        if group and message is not None and (message.group != group or STATES[message.state] != state):
+            continue
         if message is not None and not _is_expired(store, message, now_ms, version):
             size += message.content_bytes
             if isinstance(message.payload, PayloadRef):
@@ -333,14 +338,20 @@ def _needles(text: str) -> set[bytes]:
     return {each.encode() for each in (text, in_string, escaped, in_capitals)}
 
 
-def _cursors(queue: Queue, state: StateName, after: Cursor | None) -> Iterator[Cursor]:
-    """Yields a cursor for each message in `state` that follows `after`. Do not change the queue while iterating."""
-    if state == "ready":
-        yield from starmap(Cursor, views.places(queue, after))
-        return
+def _cursors(queue: Queue, state: StateName, after: Cursor | None, group: str) -> Iterator[Cursor]:
+    """Yields a cursor for each message in `state` that follows `after`. With `group`, it yields at least those of
+    that message group. Do not change the queue while iterating."""
     after_id = after.msg_id if after else 0
     if state == "in_flight":
-        yield from map(Cursor, _above(after_id, queue.in_flight))
+        if by_group.count(queue, group, IN_FLIGHT):
+            yield from map(Cursor, _above(after_id, queue.in_flight))
+    elif state == "ready" and group:
+        for position, message_id in group_views.in_line(queue, group, after_id):
+            yield Cursor(message_id, HELD_UP, position=position)
+    elif state == "ready":
+        yield from starmap(Cursor, views.places(queue, after))
+    elif group:
+        yield from map(Cursor, by_group.ids(queue, group, STATES.index(state), after_id))
     else:
         yield from map(Cursor, (queue.dead if state == "dead" else queue.delayed).after(after_id))
 

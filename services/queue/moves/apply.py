@@ -12,14 +12,16 @@ priority. So it also moves a newer message, if that has got ahead of a message i
 
 from msgspec.structs import replace
 
+from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE, SCOPE_SINCE
+from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE, SCOPE_SINCE, WAITING_GROUPS_SINCE
 
 from ..admission import dead_letters
 from ..admission.capacity import Capacity, quota
 from ..delivery import moving
-from ..replicated.messages import NO_DETAILS, Details, Message
+from ..inspection import by_group
+from ..replicated.messages import NO_DETAILS, READY, Details, Message
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .commands import CancelMove, CancelMoveResult, Move, MoveOn, MoveResult, Step
@@ -46,10 +48,13 @@ def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
         capacity.make_room((command.to,))
         store.queue(command.to)
     queue = store.queues.get(command.queue)
-    count = 0 if queue is None else queue.ready
+    count = 0 if queue is None else by_group.count(queue, command.group, READY)
     begun = MoveRecord(command, moves.new_id(), count, state="running" if count else "completed")
     if queue is not None and count and context.version >= SCOPE_SINCE:
-        queue.move_scope = MoveScope(store.next_id, context.time_ms, count)
+        queue.move_scope = MoveScope(store.next_id, context.time_ms, count, command.group)
+        if not command.group and context.version >= WAITING_GROUPS_SINCE:
+            queue.move_scope.waiting_groups = SortedSet()
+            moving.find_waiting_groups(store, context, queue)
         begun = replace(begun, has_scope=True)
     moves.put(begun)
     return {"ok": True, "move_id": str(begun.id), "count": count}
@@ -89,13 +94,7 @@ def _run_step(store: QueueStore, context: ApplyContext, move: MoveRecord, count_
         # The queue was deleted.
         return replace(move, state="completed")
     for _ in range(count_max):
-        head = _next_in_scope(store, queue, scope)
-        if head is None:
-            store.dispatcher.activate_groups(context)
-            head = _next_in_scope(store, queue, scope)
-        if head is None and scope.ready and not is_blocked(store, move):
-            # Newer messages are ahead. Take the oldest, so that arrivals with a high priority cannot starve the move.
-            head = min(moving.heads(store, queue), key=lambda each: each[1].ready_ms, default=None)
+        head = _next_of(store, context, queue, scope)
         if head is None or move.state != "running":
             break
         move = _transfer(store, context, queue, move, head)
@@ -124,6 +123,19 @@ def is_blocked(store: QueueStore, move: MoveRecord) -> bool:
     if move.state != "running" or queue is None or (move.has_scope and queue.move_scope is None):
         return False
     return moving.is_blocked(store, queue)
+
+
+def _next_of(store: QueueStore, context: ApplyContext, queue: Queue, scope: MoveScope) -> Head | None:
+    if scope.group:
+        return moving.first_of_group(store, queue, scope, scope.group)
+    head = _next_in_scope(store, queue, scope)
+    if head is None:
+        store.dispatcher.activate_groups(context)
+        head = _next_in_scope(store, queue, scope) or moving.first_of_waiting_groups(store, queue, scope)
+    if head is None and scope.ready and not moving.has_only_held_up(store, queue):
+        # Newer messages are ahead. Take the oldest, so that arrivals with a high priority cannot starve the move.
+        head = min(moving.heads(store, queue), key=lambda each: each[1].ready_ms, default=None)
+    return head
 
 
 def _next_in_scope(store: QueueStore, queue: Queue, scope: MoveScope) -> Head | None:

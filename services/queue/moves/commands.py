@@ -1,6 +1,6 @@
 """Log commands that move messages between queues. The rules of `Command` apply."""
 
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.subjects import numbered
@@ -24,6 +24,7 @@ class Move(Command[MoveResult], frozen=True):
     OP = "move"
     DESCRIPTION = Description("queue.move", "queue")
     SINCE = 7
+    FIELDS_SINCE: ClassVar = {"group": 21}
     queue: str
     #: The target queue. If empty, each message returns to the queue in which it became a dead letter.
     to: str
@@ -31,6 +32,8 @@ class Move(Command[MoveResult], frozen=True):
     per_second: int
     #: Start time, by the wall clock of the proposing node.
     began_ms: int
+    #: If not empty, only this message group is moved.
+    group: str = ""
 
 
 class Step(NamedTuple):

@@ -13,7 +13,7 @@ from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Names, Operations, fields, get, post
 
 from .. import GROUP
-from ..bodies import check_queue, message_id_of
+from ..bodies import OnlyGroup, check_queue, message_id_of, only_group
 from ..local.growth import check_declaration
 from ..operations import check_queue_name
 from ..ownership import check_move
@@ -75,6 +75,7 @@ class Move(Struct, kw_only=True):
     trouble: FailureReason | UnsetType = UNSET
     #: True while a running move waits for a message group whose first message is in flight or delayed.
     blocked: bool | UnsetType = UNSET
+    group: str | UnsetType = UNSET
 
 
 class Moves(Answer, kw_only=True):
@@ -91,6 +92,7 @@ class MoveBody(Struct, forbid_unknown_fields=True):
     per_second: Annotated[
         Annotated[int, Meta(ge=1, le=PER_SECOND_MAX)] | None, Meta(description="rate limit; default: no limit")
     ] = None
+    group: OnlyGroup = UNSET
 
 
 class MovesQuery(Struct, forbid_unknown_fields=True):
@@ -105,7 +107,7 @@ class CancelMoveBody(Struct, forbid_unknown_fields=True):
     "queue.move", post("/queue/move"), names=fields("queue", "to"), refuses=WRITE, right="admin", example=_BACK
 )
 async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay | NotKept:
-    """Start moving the ready messages of a queue to another queue.
+    """Start moving the ready messages of a queue, or of one `group`, to another queue.
 
     The move runs in the background. It waits for blocked message groups. Later messages are moved only if they
     get ahead of the earlier ones.
@@ -115,9 +117,9 @@ async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay
         check_queue(body.to, store_of(call.node()).queues, call.context.settings.name_bytes_max, "to")
     if body.to == body.queue:
         raise bad_request("The field `to` must differ from `queue`.")
-    command = commands.Move(
-        body.queue, body.to or "", body.per_second or 0, call.context.host_state.wall_clock.now_ms()
-    )
+    group = only_group(body.group, call.context.settings.name_bytes_max)
+    now_ms = call.context.host_state.wall_clock.now_ms()
+    command = commands.Move(body.queue, body.to or "", body.per_second or 0, now_ms, group)
     if command.to:
         # A move creates its target queue.
         await check_declaration(call, Configure(command.to), asked=command)
@@ -162,4 +164,5 @@ def _shown(store: QueueStore, known: MoveRecord) -> Move:
         state=known.state,
         trouble=known.trouble or UNSET,
         blocked=is_blocked(store, known) or UNSET,
+        group=spec.group or UNSET,
     )

@@ -100,7 +100,7 @@ class Moves:
         for each in moves:
             # Older releases must be able to read the moves of their log versions.
             said, *fields = astuple(each) if each.has_scope else astuple(each)[:-1]
-            yield ["move", astuple(said), *fields]
+            yield ["move", astuple(said) if said.group else astuple(said)[:-1], *fields]
 
     def restore(self, record: list[Any]) -> None:
         match record:

@@ -390,7 +390,7 @@ class Redrive(Command[SweepResult], frozen=True):
 
     OP = "redrive"
     DESCRIPTION = Description("queue.redrive", "queue")
-    FIELDS_SINCE: ClassVar = {"ids": 3, "after_id": 9}
+    FIELDS_SINCE: ClassVar = {"ids": 3, "after_id": 9, "group": 21}
     queue: str
     #: Only messages with a lower id are affected. 0 means all current messages.
     before_id: int = 0
@@ -398,6 +398,8 @@ class Redrive(Command[SweepResult], frozen=True):
     ids: tuple[int, ...] = ()
     #: Earlier entries have requeued the dead letters up to this id. If one of them fails again, it stays dead.
     after_id: int = 0
+    #: If not empty, only this message group is affected.
+    group: str = ""
 
 
 class Purge(Command[SweepResult], frozen=True):
@@ -406,6 +408,7 @@ class Purge(Command[SweepResult], frozen=True):
     OP = "purge"
     DESCRIPTION = Description("queue.purge", "queue")
     SINCE = 1
+    FIELDS_SINCE: ClassVar = {"group": 21}
     queue: str
     #: Message states, such as ready or delayed, as values of the enum `State`.
     states: tuple[int, ...]
@@ -413,6 +416,8 @@ class Purge(Command[SweepResult], frozen=True):
     before_id: int = 0
     #: A large purge takes several log entries. The earlier entries have scanned the messages up to this id.
     after_id: int = 0
+    #: If not empty, only this message group is affected.
+    group: str = ""
 
 
 class Delete(Command[SweepResult], frozen=True):

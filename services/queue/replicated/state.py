@@ -25,6 +25,7 @@ from ..delivery.lanes import Lanes
 from ..delivery.message_groups import MessageGroups
 from ..delivery.scopes import Scopes
 from ..moves.scope import MoveScope
+from ..storage.group_index import GroupIndex
 from .commands import Configure
 from .limits import (
     BACKOFF_MS,
@@ -230,9 +231,9 @@ def iter_sorted(heap: list[int]) -> Iterator[int]:
 
 class Queue:
     __slots__ = (
-        "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_large_bytes", "dedup", "delayed", "due_ms",
-        "empty_since_ms", "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "running",
-        "scopes", "settings", "turn",
+        "by_group", "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_large_bytes", "dedup", "delayed",
+        "due_ms", "empty_since_ms", "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready",
+        "running", "scopes", "settings", "turn",
     )  # fmt: skip
 
     def __init__(
@@ -256,6 +257,8 @@ class Queue:
         self.dead: SortedSet[int] = SortedSet()
         #: The dead letters in the order in which they expire.
         self.dead_by_age: SortedSet[int] = SortedSet()
+        #: The delayed and dead messages that have a message group. The index is created on first use.
+        self.by_group: GroupIndex | None = None
         #: The size of all messages, including overhead, and the size of the dead letters among them.
         self.bytes = 0
         self.dead_bytes = 0
@@ -333,11 +336,23 @@ class Queue:
             self.in_flight.add(message_id)
         elif state == DELAYED:
             self.delayed.add(message_id)
+            self._index(message_id, message)
         else:
             self.dead_bytes += message.counted_bytes
             self.dead_large_bytes += message.large_bytes
             self.dead.add(message_id)
             self.dead_by_age.add(message.since_ms * _ID_RANGE + message_id)
+            self._index(message_id, message)
+
+    def _index(self, message_id: int, message: Message) -> None:
+        if message.details is not None and message.details.group:
+            if self.by_group is None:
+                self.by_group = GroupIndex()
+            self.by_group.add(message.details.group, message.state, message_id)
+
+    def _unindex(self, message_id: int, message: Message) -> None:
+        if self.by_group is not None and message.details is not None and message.details.group:
+            self.by_group.remove(message.details.group, message.state, message_id)
 
     @property
     def ids(self) -> DedupIds:
@@ -358,11 +373,12 @@ class Queue:
                 self.ready += 1
             else:
                 self.delayed.add(message_id)
+                self._index(message_id, message)
 
     def take_parts(self) -> list[object]:
         """Unregisters all messages. Returns the old data in small parts, for the caller to free gradually."""
         parts: list[object] = [self.in_flight, self.running]
-        for each in (self.delayed, self.dead, self.dead_by_age, self.dedup):
+        for each in (self.delayed, self.dead, self.dead_by_age, self.dedup, self.by_group):
             parts += () if each is None else each.take_parts()
         self.in_flight, self.running = set(), {}
         self.ready = self.bytes = self.dead_bytes = self.dead_large_bytes = 0
@@ -379,8 +395,10 @@ class Queue:
             self.in_flight.discard(message_id)
         elif state == DELAYED:
             self.delayed.discard(message_id)
+            self._unindex(message_id, message)
         else:
             self.dead_bytes -= message.counted_bytes
             self.dead_large_bytes -= message.large_bytes
             self.dead.remove(message_id)
             self.dead_by_age.remove(message.since_ms * _ID_RANGE + message_id)
+            self._unindex(message_id, message)

@@ -41,7 +41,7 @@ from mufakat_server.services.base.replicated.chunks import PackedRecord, Record
 from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE, STORED_VERSION_SINCE
 
 from ..delivery import records as delivery
-from ..moves.scope import MoveScope
+from ..moves.scope import restored_scope
 from ..replicated.limits import FORGET_EVERY_MS, LARGE_PAYLOAD_BYTES
 from ..replicated.messages import NO_DETAILS, Details, Message
 from ..replicated.state import Queue, QueueCounters, QueueSettings
@@ -93,7 +93,7 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
         if queue.running:
             running.append((queue.name, [*queue.running], [*queue.running.values()]))
         if queue.move_scope is not None:
-            scopes.append(["scope", queue.name, *msgspec.structs.astuple(queue.move_scope)])
+            scopes.append(["scope", queue.name, *queue.move_scope.fields()])
     messages = store.messages.copy()
     has_refs = version >= PAYLOAD_FILES_SINCE
     rows = _records_with_refs("messages", messages) if has_refs else _message_records("messages", messages.items())
@@ -230,7 +230,7 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
             case ["moves" | "move", *_]:
                 store.moves.restore(record)
             case ["scope", name, *fields]:
-                store.queues[name].move_scope = MoveScope(*fields)
+                store.queues[name].move_scope = restored_scope(*fields)
             case ["sweep", *_]:
                 store.sweeps.restore(record)
             case _:

@@ -7,6 +7,7 @@ from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 
 from ..admission.capacity import quota
+from ..inspection import by_group
 from ..replicated import delays
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
 from ..replicated.messages import DEAD
@@ -94,9 +95,9 @@ def _end_sweeps(store: QueueStore, name: str) -> None:
 def _count(queue: Queue, step: SweepStep) -> int:
     match step:
         case Purge():
-            return steps.count_live(queue, frozenset(step.states)) + (len(queue.dead) if DEAD in step.states else 0)
+            return sum(by_group.count(queue, step.group, state) for state in set(step.states))
         case Redrive():
-            return len(queue.dead)
+            return by_group.count(queue, step.group, DEAD)
         case ChangeDelay():
             return len(queue.delayed)
         case Delete():

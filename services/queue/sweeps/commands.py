@@ -3,7 +3,7 @@
 from typing import Any, Literal
 
 from msgspec import convert
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.subjects import numbered
@@ -49,6 +49,16 @@ class ContinueSweep(Command[CommandResult], frozen=True):
 def step_of(op: str, fields: tuple[Any, ...]) -> SweepStep:
     kind = _BY_OP[op]
     return convert(dict(zip(kind.__struct_fields__, fields, strict=False)), kind)
+
+
+def group_of(step: SweepStep) -> str:
+    """Returns the only message group that the step affects, or "" if it affects the whole queue."""
+    return step.group if isinstance(step, Purge | Redrive) else ""
+
+
+def fields_of(step: SweepStep) -> tuple[Any, ...]:
+    """The inverse of `step_of`. Omits an empty `group`, so that all releases store a sweep in the same form."""
+    return astuple(step)[:-1] if isinstance(step, Purge | Redrive) and not step.group else astuple(step)
 
 
 def step_after(step: SweepStep, result: SweepResult) -> SweepStep:

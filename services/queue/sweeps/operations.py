@@ -13,11 +13,14 @@ from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Operations, fields, get, post
 
 from .. import GROUP, bodies
+from ..inspection import by_group
 from ..operations import check_queue_name
 from ..replica import store_of
 from ..replicated import commands
 from ..replicated.machine import QueueMachine
+from ..replicated.messages import DEAD
 from ..replicated.results import Limit, SweepResult
+from .commands import group_of
 from .runner import run_sweep
 from .state import SweepRecord
 
@@ -40,8 +43,8 @@ class Swept(Answer, kw_only=True):
 
 
 class Moved(Swept, kw_only=True):
-    """`moved` is the number of dead letters that were requeued, and `dead` is the number that remain. If the
-    queue became full, `limit` names the setting that has stopped the redrive."""
+    """`moved` is the number of dead letters that were requeued, and `dead` is the number that remain, in the `group`
+    if the request has one. If the queue became full, `limit` names the setting that has stopped the redrive."""
 
     moved: int
     dead: int
@@ -78,6 +81,7 @@ class Sweep(Struct, kw_only=True):
     count: int
     done: int
     limit: Limit | UnsetType = UNSET
+    group: str | UnsetType = UNSET
 
 
 class SweepList(Answer, kw_only=True):
@@ -100,20 +104,21 @@ class RedriveResult(SweepResult):
     example={"queue": "jobs"},
 )
 async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved | NotKept:
-    """Requeue all dead letters of a queue, or only those in `msg_ids`.
+    """Requeue all dead letters of a queue, or only those of a `group` or in `msg_ids`.
 
     The redrive ends early if the queue becomes full. It continues if the client disconnects. A retry with the same
     `Idempotency-Key` waits for the first attempt and returns its count.
     """
     check_queue_name(call, body.queue)
     ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
-    result = await run_sweep(call, commands.Redrive(body.queue, ids=ids), background=body.background)
+    group = bodies.only_group(body.group, call.context.settings.name_bytes_max)
+    result = await run_sweep(call, commands.Redrive(body.queue, ids=ids, group=group), background=body.background)
     if not result["ok"]:
         return done_of(result, Moved)
     if "limit" in result and not result["moved"]:
         await asyncio.sleep(FULL_PAUSE_S)
     left = store_of(call.node()).queues.get(body.queue)
-    with_dead: RedriveResult = {**result, "dead": 0 if left is None else len(left.dead)}
+    with_dead: RedriveResult = {**result, "dead": 0 if left is None else by_group.count(left, group, DEAD)}
     return done_of(with_dead, Moved)
 
 
@@ -126,13 +131,14 @@ async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved |
     example={"queue": "jobs", "state": "dead"},
 )
 async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | NotKept:
-    """Remove all ready, delayed and dead messages, or the messages in one state.
+    """Remove all ready, delayed and dead messages, or only those of a `state` or a `group`.
 
     The client's address is logged. Retries work as for a redrive.
     """
     command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
     result = await run_sweep(call, command, background=body.background)
-    logger.warning("queue purged", queue=body.queue, state=body.state, asked_from=call.asked_from, result=result)
+    subject = {"queue": body.queue, "state": body.state, "message_group": command.group or None}
+    logger.warning("queue purged", **subject, asked_from=call.asked_from, result=result)
     return done_of(result, Purged)
 
 
@@ -191,4 +197,5 @@ def _shown(sweep: SweepRecord) -> Sweep:
         count=sweep.count,
         done=sweep.done,
         limit=sweep.limit or UNSET,
+        group=group_of(sweep.next_step) or UNSET,
     )

@@ -9,19 +9,18 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from msgspec.structs import astuple
-
-from mufakat_server.raft.errors import OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.errors import NotKnownToAll, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import ResultT
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.versions import since
 
 from ..replica import store_of
 from ..replicated.commands import Delete, Purge, Redrive
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SweepResult
-from .commands import COUNTED, ContinueSweep, CountField, StartSweep, SweepStep
+from .commands import COUNTED, ContinueSweep, CountField, StartSweep, SweepStep, fields_of
 from .state import SweepRecord
 
 #: How long a request retries one step, which covers an election, and the pause between the attempts.
@@ -46,9 +45,12 @@ async def run_sweep(call: Call[QueueMachine], step: SweepStep, *, background: bo
     with the same idempotency key joins the sweep of the first attempt.
     """
     node = call.node()
+    if since(step) > node.machine.version:
+        # `propose` cannot see the fields of the step. An older node would ignore a `group`, and purge all groups.
+        raise NotKnownToAll()
     if isinstance(step, Purge):
         await _wait_redrives(call, step.queue)
-    result = await call.replicate_at(node, StartSweep(step.OP, astuple(step)), step)
+    result = await call.replicate_at(node, StartSweep(step.OP, fields_of(step)), step)
     if background or "sweep_id" not in result:
         return result
     return await _wait_end(node, result.copy(), COUNTED[type(step)])

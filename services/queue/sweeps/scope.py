@@ -9,33 +9,37 @@ A delete removes its queue in the first step. The remaining messages are *leftov
 clients cannot see them. The later steps only free their memory.
 """
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from ..replicated.commands import Delete, Purge
 from ..replicated.messages import Message
 from .commands import SweepStep
 
 
-class SweepScope(Struct, frozen=True):
+class SweepScope(Struct):
     """The highest `before_id` of a queue's running sweeps, or 0. Snapshots omit it, because the sweeps imply it."""
 
     before_id: int = 0
     #: The same for the deletes only.
     deleted: int = 0
-    #: The same for the purges only, indexed by the state of a message.
-    purged: tuple[int, ...] = (0, 0, 0, 0)
+    #: The same for the purges only, by message group and state. The group "" stands for the whole queue.
+    purged: dict[tuple[str, int], int] = field(default_factory=dict)
 
-    def widened(self, step: SweepStep) -> "SweepScope":
-        """Returns the scope that also includes the sweep of `step`."""
-        states = step.states if isinstance(step, Purge) else ()
-        return SweepScope(
-            max(self.before_id, step.before_id),
-            max(self.deleted, step.before_id) if isinstance(step, Delete) else self.deleted,
-            tuple(max(id, step.before_id) if state in states else id for state, id in enumerate(self.purged)),
-        )
+    def widen(self, step: SweepStep) -> None:
+        """Includes the sweep of `step`."""
+        self.before_id = max(self.before_id, step.before_id)
+        if isinstance(step, Delete):
+            self.deleted = max(self.deleted, step.before_id)
+        elif isinstance(step, Purge):
+            for state in step.states:
+                self.purged[step.group, state] = max(self.purged.get((step.group, state), 0), step.before_id)
 
     def purges(self, message_id: int, message: Message) -> bool:
-        return message.serial(message_id) < self.purged[message.state]
+        purged, state = self.purged, message.state
+        if not purged:
+            return False
+        return message.serial(message_id) < max(purged.get(("", state), 0), purged.get((message.group, state), 0))
 
 
+#: The scope of a queue without sweeps. Never widen it.
 NO_SCOPE = SweepScope()

@@ -8,8 +8,8 @@ from msgspec.structs import astuple, replace
 
 from ..replicated.commands import Delete
 from ..replicated.results import Limit
-from .commands import SweepStep, step_of
-from .scope import NO_SCOPE, SweepScope
+from .commands import SweepStep, fields_of, step_of
+from .scope import SweepScope
 
 #: Maximum number of running sweeps, and of remembered ended sweeps.
 SWEEPS_MAX = 10_000
@@ -62,8 +62,7 @@ class Sweeps:
         self.last_id = max(self.last_id, sweep.id)
         self.running[sweep.id] = sweep
         if sweep.has_scope:
-            name = sweep.next_step.queue
-            self.scopes[name] = self.scopes.get(name, NO_SCOPE).widened(sweep.next_step)
+            self.scopes.setdefault(sweep.next_step.queue, SweepScope()).widen(sweep.next_step)
 
     def end(self, queue: str, sweeps: Iterable[SweepRecord]) -> None:
         """Records the final state of sweeps of one queue."""
@@ -97,4 +96,4 @@ class Sweeps:
 def _record_of(sweep: SweepRecord) -> list[Any]:
     # Older releases must be able to read the sweeps of their log versions.
     step, *fields = astuple(sweep) if sweep.has_scope else astuple(sweep)[:-1]
-    return ["sweep", step.OP, astuple(step), *fields]
+    return ["sweep", step.OP, fields_of(step), *fields]

@@ -6,6 +6,7 @@ Each log entry does one step. If its result has `"more": True`, the caller runs 
 `runner` runs the steps to their end, and the module `scope` protects older messages that arrive later.
 """
 
+from collections.abc import Iterator
 from itertools import islice, takewhile
 
 import msgspec
@@ -13,6 +14,7 @@ import msgspec
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import AGES_SINCE, BOUNDED_SINCE, LIMITED_REDRIVE_SINCE
 
+from ..inspection import by_group
 from ..replicated.commands import Delete, Purge, Redrive
 from ..replicated.limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 from ..replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
@@ -40,8 +42,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
     # In older log versions, a redriven message gets the queue's TTL as its own.
     ttl_ms = queue.settings.message_ttl_ms if context.version < AGES_SINCE else 0
     is_limited = context.version >= LIMITED_REDRIVE_SINCE
-    chosen = (each for each in sorted(set(command.ids)) if each in queue.dead)
-    ids = chosen if command.ids else queue.dead.after(command.after_id)
+    ids = _dead_after(store, queue, command, command.after_id)
     moved, after_id, limit = 0, command.after_id, None
     skipped = 0
     for message_id in list(islice(takewhile(before_id.__gt__, ids), _most(context))):
@@ -70,8 +71,16 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
         return result
     if not is_limited:
         return {**result, "more": _has_dead(queue, before_id)}
-    more = next(queue.dead.after(after_id), before_id) < before_id
+    more = next(_dead_after(store, queue, command, after_id), before_id) < before_id
     return {**result, "more": True, "after_id": after_id} if more else result
+
+
+def _dead_after(store: QueueStore, queue: Queue, command: Redrive, after_id: int) -> Iterator[int]:
+    """Returns the ids of the dead letters that remain to be redriven, in order."""
+    if command.ids:
+        chosen = (each for each in sorted(set(command.ids)) if each in queue.dead)
+        return (each for each in chosen if command.group in ("", store.messages[each].group))
+    return by_group.ids(queue, command.group, DEAD, after_id) if command.group else queue.dead.after(after_id)
 
 
 def _redriven_bytes(dead: Message) -> int:
@@ -86,7 +95,10 @@ def purge(store: QueueStore, context: ApplyContext, command: Purge) -> SweepResu
     before_id = command.before_id or store.next_id
     if queue is None:
         return {"ok": True, "purged": 0, "more": False, "before_id": before_id, "after_id": 0}
-    result = _drop(store, context, queue, frozenset(command.states), before_id, command.after_id)
+    if command.group:
+        result = _drop_of_group(store, context, queue, command, before_id)
+    else:
+        result = _drop(store, context, queue, frozenset(command.states), before_id, command.after_id)
     queue.counters.purged += result["purged"]
     return result
 
@@ -137,7 +149,7 @@ def _drop(
         _drop_oldest_dead(store, queue)
         dropped += 1
     context.spend(dropped)
-    left = count_live(queue, states)
+    left = _count_live(queue, states)
     if DEAD in states and _has_dead(queue, before_id):
         # A dead letter with a new serial may hide older ones, which the scan then has to find.
         left += len(queue.dead)
@@ -152,6 +164,31 @@ def _drop(
         "before_id": before_id,
         "after_id": after_id,
     }
+
+
+def _drop_of_group(
+    store: QueueStore, context: ApplyContext, queue: Queue, command: Purge, before_id: int
+) -> SweepResult:
+    """Runs one step of the purge of a message group. It takes the group's first messages from the indexes.
+
+    These have no cursor that survives a change of state, and omit the messages in flight. So if they yield too few
+    of the purge's messages and the group has further ones, the step scans all messages instead.
+    """
+    group, states, most, after_id = command.group, frozenset(command.states), _most(context), command.after_id
+    left = sum(by_group.count(queue, group, state) for state in states)
+    indexed = ((each, state) for state in sorted(states - {IN_FLIGHT}) for each in by_group.ids(queue, group, state))
+    first = [
+        (each, message) for each, state in islice(indexed, most) if (message := store.messages[each]).state == state
+    ]
+    found = [(each, message) for each, message in first if message.serial(each) < before_id]
+    context.spend(len(first))
+    more = len(first) < left
+    if more and 2 * len(found) < most:
+        serials = range(store.sweeps.scopes.get(queue.name, NO_SCOPE).deleted, before_id)
+        found, after_id, more = _scan(store, context, queue.name, states, serials, after_id, most, left, group)
+    for message_id, message in found:
+        store.drop(queue, message_id, message)
+    return {"ok": True, "purged": len(found), "more": more, "before_id": before_id, "after_id": after_id}
 
 
 def _drop_oldest_dead(store: QueueStore, queue: Queue) -> None:
@@ -170,10 +207,11 @@ def _scan(
     after_id: int,
     count_max: int,
     left: int,
+    group: str = "",
 ) -> tuple[list[tuple[int, Message]], int, bool]:
     """Finds up to `count_max` messages to remove. Returns them, the last scanned id, and whether to scan further.
 
-    `left` is an upper bound for the number of such messages.
+    `left` is an upper bound for the number of such messages. If `group` is not empty, other groups are skipped.
     """
     found: list[tuple[int, Message]] = []
     scanned, more = 0, False
@@ -184,7 +222,8 @@ def _scan(
             more = True
             break
         after_id = message_id
-        if message.state in states and message.queue == name and message.serial(message_id) in serials:
+        is_there = message.state in states and message.queue == name
+        if is_there and message.serial(message_id) in serials and group in ("", message.group):
             found.append((message_id, message))
     context.spend(len(found) + scanned // SCANNED_PER_WORK)
     return found, after_id, more
@@ -205,7 +244,7 @@ def _starts_with_dead(store: QueueStore, queue: Queue, before_id: int) -> bool:
     return oldest is not None and store.messages[oldest].serial(oldest) < before_id
 
 
-def count_live(queue: Queue, states: frozenset[int]) -> int:
+def _count_live(queue: Queue, states: frozenset[int]) -> int:
     """Returns the number of messages in these states, not counting dead letters."""
     sizes = {READY: queue.ready, DELAYED: len(queue.delayed), IN_FLIGHT: len(queue.in_flight)}
     return sum(size for state, size in sizes.items() if state in states)

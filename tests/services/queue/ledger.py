@@ -6,6 +6,7 @@ nothing. After each log entry, it asks whether the documentation allows what hap
 
 from collections import Counter
 from dataclasses import dataclass, field
+from itertools import permutations
 from math import inf
 from typing import Any
 
@@ -62,7 +63,7 @@ class Sweep:
 
     def includes(self, account: Account) -> bool:
         is_there = account.record.queue == self.step.queue and account.record.state in self.states
-        return is_there and account.entered_index < self.start_index
+        return is_there and self.step.group in ("", account.sent.group) and account.entered_index < self.start_index
 
 
 class Ledger:
@@ -141,6 +142,7 @@ class Ledger:
         for account in changed:
             if account.id in left and account.id in records:
                 self._check_order(account, left)
+        self._check_moved_together([each for each in changed if each.id in left and each.id in records], records)
         for account in changed:
             if account.id in records:
                 self._on_changed(account, records[account.id])
@@ -156,8 +158,9 @@ class Ledger:
             self._check_queue(name)
         self._stopped = set(filter(self._has_too_many_dead, self.store.queues))
 
-    def _in(self, queue: str, *states: int) -> list[Account]:
-        return [each for each in self.present.values() if each.record.queue == queue and each.record.state in states]
+    def _in(self, queue: str, *states: int, group: str = "") -> list[Account]:
+        there = (each for each in self.present.values() if each.record.queue == queue and each.record.state in states)
+        return [each for each in there if group in ("", each.sent.group)]
 
     def _settings(self, account: Account) -> QueueSettings:
         return self.store.queues[account.record.queue].settings
@@ -176,13 +179,18 @@ class Ledger:
                 account.since_ms = now_ms
         elif old.state == READY and new.queue != old.queue:
             account.features.add("moves")
-            account.since_ms, account.order = now_ms, (index, *(() if account.may_be_overtaken else account.order))
+            (step,) = self._command.steps
+            self.expect(self.store.moves.get(step.move_id).said.group in ("", old.group), "moved group", account)
+            # In a group without order, a move may take a message with a higher priority first.
+            order = account.order if self._settings(account).group_concurrency == 1 else (new.position(account.id),)
+            account.since_ms, account.order = now_ms, (index, *(() if account.may_be_overtaken else order))
         elif new.state == DEAD or new.queue != old.queue:
             self.expect(self._has_failed(account), "dead letter", account)
             account.features.add("dead_letters")
             account.since_ms, account.expires_ms, account.order = now_ms, 0, (index,)
         elif old.state == DEAD:
-            self.expect(isinstance(self._command, commands.Redrive) or self._is_stepped(account), "redriven", account)
+            is_asked = isinstance(self._command, commands.Redrive) and self._command.group in ("", old.group)
+            self.expect(is_asked or self._is_stepped(account), "redriven", account)
             self.expect(not new.expires_ms, "ttl after redrive", new)
             account.since_ms, account.expires_ms, account.order = now_ms, new.expires_ms, (index, account.id)
         elif old.state == READY:
@@ -227,7 +235,7 @@ class Ledger:
         if self._may_expire_in_step(account) and self._removed[queue, "purged"] == self._purged_total(queue):
             return "expired"
         if (
-            (isinstance(command, commands.Purge) and command.queue == queue and state in command.states)
+            (isinstance(command, commands.Purge) and self._purges_at_once(command, account))
             or (isinstance(command, commands.Cancel) and account.id in command.msg_ids and state in (READY, DELAYED))
             or (account.is_cancelled and self._has_returned(account))
             or (self._is_stepped(account) and isinstance(self._stepping.step, commands.Purge))
@@ -246,6 +254,9 @@ class Ledger:
             return "dead_dropped"
         self.expect(False, "no loss", account)
         return "lost"
+
+    def _purges_at_once(self, purge: commands.Purge, account: Account) -> bool:
+        return account in self._in(purge.queue, *purge.states, group=purge.group)
 
     def _is_replaced(self, account: Account, records: dict[int, Message]) -> bool:
         """Returns True if this entry has added a message to the queue, which can take over a `dedup_id`."""
@@ -271,6 +282,15 @@ class Ledger:
             account.features.add("groups")
             other.features.add("groups")
 
+    def _check_moved_together(self, taken: list[Account], records: dict[int, Message]) -> None:
+        """One step keeps the order of a group's messages that have the same priority, even if the group has none."""
+        moved = [each for each in taken if each.sent.group and records[each.id].queue != each.record.queue]
+        for one, other in permutations([each for each in moved if not each.may_be_overtaken], 2):
+            is_alike = (one.sent.group, one.sent.priority) == (other.sent.group, other.sent.priority)
+            if is_alike and one.order < other.order and not other.record.receipt:
+                is_kept = records[one.id].position(one.id) < records[other.id].position(other.id)
+                self.expect(is_kept or one.record.receipt, "group order", (one, other))
+
     # Commands
 
     def _check_command(self, answer: dict[str, Any], records: dict[int, Message]) -> None:
@@ -280,21 +300,22 @@ class Ledger:
         match command:
             case commands.Enqueue():
                 self._on_sent(command, int(answer.get("msg_id", 0)), "duplicate" in answer)
-            case commands.AckThen(messages=[fields], more=[more], dates_ms=[date_ms]):
-                sent = commands.Enqueue(*fields, *more, date_ms)
+            case commands.AckThen(messages=[fields], more=[more], dates_ms=[date_ms], until_started=[until_started]):
+                sent = commands.Enqueue(*fields, *more, date_ms, until_started)
                 self._on_sent(sent, int(answer.get("msg_ids", [0])[0]), "duplicates" in answer, "then")
             case Fire(firings=[firing]):
                 schedule = self.store.schedules.get(firing.name)
                 spec, id = schedule.said, self.store.next_id - 1 if schedule.outcome == "fired" else 0
                 fields = spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms
-                sent = commands.Enqueue(*fields, spec.group, spec.dedup_id, until_done=True)
+                sent = commands.Enqueue(*fields, spec.group, spec.dedup_id, True, until_started=spec.until_started)
                 self._on_sent(sent, id, schedule.outcome == "skipped", "schedules")
             case commands.Cancel(msg_ids=[id]) if answer["results"][0]["state"] == "in_flight":
                 self.present[id].is_cancelled = True
             case commands.Purge():
-                self.expect(not self._in(command.queue, *command.states), "purge", answer)
+                self.expect(not self._in(command.queue, *command.states, group=command.group), "purge", answer)
             case commands.Redrive():
-                self.expect(not self._in(command.queue, DEAD) or self._is_full(command.queue), "redrive", answer)
+                left = self._in(command.queue, DEAD, group=command.group)
+                self.expect(not left or self._is_full(command.queue), "redrive", answer)
 
     def _on_sent(self, sent: commands.Enqueue, id: int, is_duplicate: bool, *features: str) -> None:
         """Checks the result of a send. `id` is 0 if the result names no message."""
@@ -347,6 +368,7 @@ class Ledger:
             each
             for each in self._in(sent.queue, READY, DELAYED, IN_FLIGHT)
             if (each.record.details or NO_DETAILS).reserved_id == sent.dedup_id
+            and not (each.sent.until_started and each.record.state == IN_FLIGHT)
             and not each.is_cancelled
             and not self._is_purged(each)
             and not self._is_expired(each)
@@ -354,7 +376,8 @@ class Ledger:
 
     def _check_moves(self, answer: dict[str, Any], left: set[int], moved: int) -> None:
         if isinstance(self._command, Move) and answer["ok"]:
-            self._owed[int(answer["move_id"])] = {each.id for each in self._in(self._command.queue, READY)}
+            owed = {each.id for each in self._in(self._command.queue, READY, group=self._command.group)}
+            self._owed[int(answer["move_id"])] = owed
         if isinstance(self._command, MoveOn):
             (step,) = self._command.steps
             self.expect(self.store.moves.get(step.move_id).moved == step.moved + moved, "move progress", moved)
@@ -403,7 +426,8 @@ class Ledger:
             self._on_deleted(step.queue)
             return
         states = step.states if isinstance(step, commands.Purge) else (DEAD,)
-        self._stepping = Sweep(step, states, self.driver.index, {each.id for each in self._in(step.queue, *states)})
+        owed = {each.id for each in self._in(step.queue, *states, group=step.group)}
+        self._stepping = Sweep(step, states, self.driver.index, owed)
         self._sweeps[int(answer.get("sweep_id", 0))] = self._stepping
 
     def _on_deleted(self, name: str) -> None:

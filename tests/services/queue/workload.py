@@ -14,7 +14,7 @@ from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
 from mufakat_server.services.queue.replicated.state import SQS_LABEL
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
 from mufakat_server.services.queue.sweeps import steps
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, SweepStep
+from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, SweepStep, fields_of
 from tests.services.queue.driver import Driver
 from tests.services.queue.ledger import Ledger
 
@@ -34,6 +34,8 @@ class Workload:
     def __init__(self, features: Collection[str], seed: int, version: int = KNOWN) -> None:
         self._features = features
         self._rng = random.Random(f"{sorted(features)} {seed}")
+        #: Chooses the fields of log version 21, so that the other choices are the same in each version.
+        self._newer_rng = random.Random(seed)
         self._ledger = Ledger(Driver())
         self._ledger.driver.version = version
         self._apply = self._ledger.apply
@@ -64,6 +66,12 @@ class Workload:
     def _uses(self, feature: str, chance: float) -> bool:
         return feature in self._features and self._rng.random() < chance
 
+    def _uses_newer(self, feature: str) -> bool:
+        return feature in self._features and self._ledger.driver.version >= 21 and self._newer_rng.random() < 0.3
+
+    def _only_group(self) -> str:
+        return self._newer_rng.choice("abc") if self._uses_newer("groups") else ""
+
     def _configure(self, queue: str) -> None:
         keeps_dead = self._ledger.driver.version >= DEAD_KEPT_SINCE and self._rng.random() < 0.5
         self._apply(
@@ -88,6 +96,7 @@ class Workload:
             new = replace(new, group=choice("abc"))
         if self._uses("deduplication", 0.6):
             new = replace(new, dedup_id=choice("xyz"), until_done=choice((True, True, False)))
+            new = replace(new, until_started=new.until_done and self._uses_newer("deduplication"))
         delay_ms = choice(DELAYS_MS) if self._uses("delays", 0.5) else 0
         new = replace(new, delay_ms=delay_ms, ttl_ms=choice((0, 0, 0, 0, delay_ms + 2_500)))
         return replace(new, date_ms=driver.time_ms + delay_ms) if delay_ms and choice((True, False)) else new
@@ -131,7 +140,7 @@ class Workload:
             self._apply(commands.Reject(id))
         elif self._uses("then", 0.5):
             fields = astuple(self._message())
-            self._apply(commands.AckThen(id, None, (fields[:5],), (fields[5:9],), (fields[9],)))
+            self._apply(commands.AckThen(id, None, (fields[:5],), (fields[5:9],), (fields[9],), (fields[10],)))
         elif self._rng.random() < 0.25:
             delay_ms = 700 if self._uses("delays", 0.5) else 0
             self._apply(commands.Nack(id, delay_ms=delay_ms, backs_off=self._ledger.driver.version >= BACKOFF_SINCE))
@@ -153,7 +162,9 @@ class Workload:
         self._sweep(commands.Redrive(self._rng.choice(QUEUES)))
 
     def _sweep(self, step: SweepStep) -> None:
-        self._apply(StartSweep(step.OP, astuple(step)) if "sweeps" in self._features else step)
+        if isinstance(step, commands.Purge | commands.Redrive):
+            step = replace(step, group=self._only_group())
+        self._apply(StartSweep(step.OP, fields_of(step)) if "sweeps" in self._features else step)
 
     def _start_sweep(self) -> None:
         queue = self._rng.choice(QUEUES)
@@ -179,7 +190,8 @@ class Workload:
         running = [*self._ledger.store.moves.running()]
         if not running or self._rng.random() < 0.1:
             queue, to = self._rng.sample(QUEUES, 2)
-            self._apply(Move(queue, "" if self._uses("dead_letters", 0.2) else to, 0, self._ledger.driver.time_ms))
+            to = "" if self._uses("dead_letters", 0.2) else to
+            self._apply(Move(queue, to, 0, self._ledger.driver.time_ms, self._only_group()))
         elif self._rng.random() < 0.05:
             self._apply(CancelMove(running[0].id))
         else:
@@ -190,7 +202,7 @@ class Workload:
         name, now_ms, schedules = self._rng.choice("st"), self._ledger.driver.time_ms, self._ledger.store.schedules
         if schedules.get(name) is None or self._rng.random() < 0.3:
             new, timing = self._message(), ("", "UTC", 1_000, "last", now_ms, now_ms)
-            self._apply(Schedule(name, *astuple(new)[:5], *timing, new.group, new.dedup_id))
+            self._apply(Schedule(name, *astuple(new)[:5], *timing, new.group, new.dedup_id, new.until_started))
         firing = Firing(name, schedules.get(name).revision, (now_ms,), 0, now_ms, now_ms + 1_000)
         self._apply(Fire((firing,), now_ms + 1_000))
 

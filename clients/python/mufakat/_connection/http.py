@@ -70,7 +70,7 @@ GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
     "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
-    "cache.slowlog", "lock.watch", "admin.payload_check", "queue.activity", "queue.exceptions",
+    "cache.slowlog", "lock.watch", "admin.payload_check", "queue.activity", "queue.exceptions", "queue.groups",
 })  # fmt: skip
 #: The operations that keep a lock, a message or a fill lease from expiring.
 RENEWALS = frozenset({"lock.renew", "lock.renew_many", "queue.extend", "cache.renew"})

@@ -92,14 +92,18 @@ class DeadLetters:
         self._portal = portal
         self._dead = dead
 
-    def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
+    def list(
+        self, limit: int = 100, *, after: str = "", contains: str = "", group: str | None = None
+    ) -> list[DeadLetter]:
         """Returns dead letters, oldest first. `after` is an id to start after; `contains` filters by payload text."""
-        return self._portal.run(self._dead.list(limit, after=after, contains=contains))
+        return self._portal.run(self._dead.list(limit, after=after, contains=contains, group=group))
 
-    def redrive(self, ids: Iterable[str] | None = None, *, progress: Progress | None = None) -> int:
+    def redrive(
+        self, ids: Iterable[str] | None = None, *, group: str | None = None, progress: Progress | None = None
+    ) -> int:
         """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number."""
         chosen = None if ids is None else [*several(ids, "ids")]
-        return self._portal.run(self._dead.redrive(chosen, progress=progress))
+        return self._portal.run(self._dead.redrive(chosen, group=group, progress=progress))
 
 
 class Receiving:
@@ -279,17 +283,22 @@ class Queue(Receiving):
         """Returns the message groups that have an exception or a hold, sorted by name."""
         return self._portal.run(self._queue.exceptions())
 
-    def purge(self, state: str | None = None, *, progress: Progress | None = None) -> int:
-        """Removes the messages in `state`, or all that are not in flight. Returns their number."""
-        return self._portal.run(self._queue.purge(state, progress=progress))
+    def purge(self, state: str | None = None, *, group: str | None = None, progress: Progress | None = None) -> int:
+        """Removes the messages in `state`, or all that are not in flight, of the queue or of one message `group`.
+        Returns their number."""
+        return self._portal.run(self._queue.purge(state, group=group, progress=progress))
 
     def delete(self, *, force: bool = False, progress: Progress | None = None) -> int:
         """Deletes the queue with its messages and settings. Returns the number of messages."""
         return self._portal.run(self._queue.delete(force=force, progress=progress))
 
-    def stats(self) -> dict[str, Any]:
-        """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""
-        return self._portal.run(self._queue.stats())
+    def stats(self, *, group: str | None = None) -> dict[str, Any]:
+        """Returns the statistics of the queue, or of one message group; see `mufakat.Queue.stats`."""
+        return self._portal.run(self._queue.stats(group=group))
+
+    def largest_groups(self, limit: int = 20) -> list[dict[str, Any]]:
+        """Returns the statistics of the message groups with the most ready messages, largest first."""
+        return self._portal.run(self._queue.largest_groups(limit))
 
     # Schedules
 
@@ -336,10 +345,10 @@ class Queue(Receiving):
 
     # Moves
 
-    def move(self, to: str | None = None, *, per_second: int | None = None) -> str:
+    def move(self, to: str | None = None, *, per_second: int | None = None, group: str | None = None) -> str:
         """Starts a background job (a "move") that transfers the ready messages to the queue `to`, and returns its id.
         Without `to`, each message returns to the queue in which it became a dead letter."""
-        return self._portal.run(self._queue.move(to, per_second=per_second))
+        return self._portal.run(self._queue.move(to, per_second=per_second, group=group))
 
     def moves(self) -> list[Move]:
         """Returns the last ten moves from this queue, newest first."""

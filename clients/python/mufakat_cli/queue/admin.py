@@ -12,6 +12,7 @@ from ..connection import Cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NotFound
 from ..output import confirm, note, visible, warn
 from ..values import value_of
+from .groups import GROUP_OPTION, ask_for_group
 from .limits import RATES, rate_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")
@@ -97,39 +98,42 @@ def _removals(response: Mapping[str, Any]) -> str:
 @click.command("redrive")
 @click.argument("queue")
 @click.argument("ids", metavar="[ID]...", nargs=-1)
+@GROUP_OPTION
 @with_cluster_and_json
-def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
+def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...], group: str | None) -> None:
     """Requeue the dead letters of QUEUE.
 
     Without IDs, requeues all dead letters. Prints how many were requeued. The exit code is 3 if the queue became full
     first, and 5 if an ID is no dead letter of QUEUE. If authentication is on, this requires the role `admin`.
     """
     stats_of(cluster, queue)
-    response = _sweep(cluster, "queue.redrive", queue=queue, msg_ids=ids or None)
+    response = _sweep(cluster, "queue.redrive", queue=queue, msg_ids=ids or None, group=group)
     moved = f"Requeued: {response['moved']}."
     if "limit" in response:
         left = f"Dead letters left: {response['dead']}. Repeat the command when the queue has room."
         raise Conflict(f"{moved} `{queue}` is full ({response['limit']}). {left}", response)
     if (missing := len({*ids}) - response["moved"]) > 0:
         listing = suggest("queue", "peek", queue, "--state", "dead")
-        raise NotFound(f"{moved} IDs that are no dead letters of `{queue}`: {missing}. See {listing}.", response)
+        owner = f"`{queue}`" if group is None else f"the group `{group}`"
+        raise NotFound(f"{moved} IDs that are no dead letters of {owner}: {missing}. See {listing}.", response)
     cluster.print_response(response, lambda: click.echo(response["moved"]))
 
 
 @click.command("purge")
 @click.argument("queue")
 @click.option("--state", type=click.Choice(STATES), help="Only this state. Default: all except in_flight.")
+@GROUP_OPTION
 @click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
 @with_cluster_and_json
-def purge_command(cluster: Cluster, queue: str, state: str | None, *, is_agreed: bool) -> None:
+def purge_command(cluster: Cluster, queue: str, state: str | None, group: str | None, *, is_agreed: bool) -> None:
     """Delete the messages of QUEUE permanently.
 
     Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
     """
-    stats = stats_of(cluster, queue)
+    stats = stats_of(cluster, queue, group=group)
     if not is_agreed:
         _confirm_loss(sum(stats[each] for each in ([state] if state else STATES) if each != "in_flight" or state))
-    response = _sweep(cluster, "queue.purge", queue=queue, state=state)
+    response = _sweep(cluster, "queue.purge", queue=queue, state=state, group=group)
     cluster.print_response(response, lambda: click.echo(response["purged"]))
 
 
@@ -159,7 +163,7 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
 
 @click.command("pause")
 @click.argument("queue")
-@click.option("--group", metavar="NAME", help="Only this message group.")
+@GROUP_OPTION
 @with_cluster_and_json
 def pause_command(cluster: Cluster, queue: str, group: str | None) -> None:
     """Stop deliveries from QUEUE. Messages can still be sent to it."""
@@ -213,9 +217,12 @@ def _note_new(cluster: Cluster, queue: str) -> None:
         click.echo(visible(f"`{queue}` is new. {advice}"), err=True)
 
 
-def stats_of(cluster: Cluster, queue: str, response: Mapping[str, Any] | None = None) -> dict[str, Any]:
-    """Returns the statistics of a queue. Raises `NotFound`, with `response` attached, if the queue does not exist."""
-    stats = cluster.read("queue.stats", queue=queue)
+def stats_of(
+    cluster: Cluster, queue: str, response: Mapping[str, Any] | None = None, *, group: str | None = None
+) -> dict[str, Any]:
+    """Returns the statistics of a queue or of its message group. Raises `NotFound`, with `response` attached, if the
+    queue does not exist."""
+    stats = ask_for_group(cluster, "queue.stats", changes=False, queue=queue, group=group)
     if not stats["exists"]:
         raise NotFound(absent(queue), response)
     return stats

@@ -34,6 +34,7 @@ from ..output import (
 )
 from ..values import HELP, RAW_OPTION, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 from .admin import ADMINISTRATION, STATES, absent, stats_of
+from .groups import GROUP_OPTION, ask_for_group
 from .limits import RATES, held_back, in_words, is_held_back, limit_of, rate_text
 from .moves import MOVES
 from .schedules import COMMANDS, UNTIL_STARTED_OPTION, dedup_of
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
 
 #: Maximum number of messages in one `queue.peek` request.
 PEEK_MAX = 100
+#: Maximum number of message groups in one `queue.groups` request.
+GROUPS_MAX = 1_000
 #: Maximum number of messages in one `queue.deq` request.
 TAKEN_MAX = 1_000
 #: Maximum time that the cluster lets a consumer wait for a message.
@@ -444,6 +447,7 @@ def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
 @click.argument("queue")
 @click.option("--state", type=click.Choice(STATES), default="ready", show_default=True)
 @click.option("--contains", metavar="TEXT", help="Only messages whose value contains this text.")
+@GROUP_OPTION
 @click.option("--id", "msg_id", metavar="ID", help="Only this message, in any state.")
 @click.option("--after", metavar="CURSOR", help="Continue a previous listing.")
 @limit_option(on_terminal=10)
@@ -457,7 +461,8 @@ def peek_command(cluster: Cluster, msg_id: str | None, limit: int | None, **filt
                 # The page of a missing queue looks like that of an empty one.
                 stats_of(cluster, filters["queue"])
                 if msg_id:
-                    raise NotFound(f"There is no message {msg_id}.")
+                    place = "" if filters["group"] is None else f" in the group `{filters['group']}`"
+                    raise NotFound(f"There is no message {msg_id}{place}.")
             yield page
 
     def cells_of(page: Page) -> Cells:
@@ -519,10 +524,11 @@ _UNSET = {"retry_delay": "default backoff", **dict.fromkeys(("max_dead", "max_de
 
 @command.command("stats")
 @click.argument("queue")
+@GROUP_OPTION
 @with_cluster_and_json
-def stats_command(cluster: Cluster, queue: str) -> None:
+def stats_command(cluster: Cluster, queue: str, group: str | None) -> None:
     """Show the message counts, the counters and the settings of QUEUE. Exit code 5: it does not exist."""
-    response = cluster.read("queue.stats", queue=queue)
+    response = ask_for_group(cluster, "queue.stats", changes=False, queue=queue, group=group)
     if not response["exists"]:
         raise NotFound(absent(queue), response)
 
@@ -545,6 +551,30 @@ def _queue_setting(name: str, value: Any) -> str:
 
 def _setting(name: str, value: Any) -> str:
     return rate_text(value) if name in RATES else NONE if value is None else as_text(value)
+
+
+@command.command("groups")
+@click.argument("queue")
+@click.option("--top", type=click.IntRange(1, GROUPS_MAX), default=20, show_default=True, help="Number of groups.")
+@with_cluster_and_json
+def groups_command(cluster: Cluster, queue: str, top: int) -> None:
+    """List the message groups of QUEUE that have the most ready messages."""
+    stats_of(cluster, queue)
+    groups = cluster.run(lambda client: client.queue(queue).largest_groups(top))
+
+    def show() -> None:
+        rows = [
+            (
+                each["group"],
+                *(each[state] for state in STATES),
+                seconds(each["oldest_age_s"]),
+                in_words(each["limited_by"]) if each["limited_by"] else NONE,
+            )
+            for each in groups
+        ]
+        print_table(("GROUP", "READY", "IN FLIGHT", "DELAYED", "DEAD", "OLDEST", "LIMITED BY"), rows)
+
+    cluster.print_response({"ok": True, "groups": groups}, show)
 
 
 @command.command("exceptions")
