@@ -59,6 +59,7 @@ _ADVICE = (
     ("`mufakat ", ""),
     ("correct MUFAKAT_NODE_ID", ""),
     ("free some space", ""),
+    ("upgrade all", ""),
     ("check the MTU", "Lower the MTU, or let the firewall pass ICMP. The node then resumes without a restart."),
     ("behind", "The node catches up automatically. If the lag does not decrease, see `mufakat logs {node}`."),
     ("snapshot", "The node recovers automatically. If this takes long, see `mufakat logs {node}`."),

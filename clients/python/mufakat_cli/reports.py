@@ -109,8 +109,7 @@ class NodeReport(Struct, frozen=True):
     #: The sick nodes that this node knows, by id. They may include the node itself.
     sick: dict[str, SickReport] = {}
     partition: PartitionReport | None = None
-    #: None if the node's release has no partitions.
-    partitions_allowed: bool | None = None
+    partitions_allowed: bool = False
     groups: dict[str, GroupReport] = {}
     #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}

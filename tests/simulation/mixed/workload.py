@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from unittest.mock import patch
 
 from mufakat_server.raft.group.versions import Versions
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.replicated import store
 from tests.simulation.clients.client import NotDone, Unknown
@@ -27,8 +28,6 @@ if TYPE_CHECKING:
 
 #: Longest pause of the administrator between two changes.
 CHANGE_S = 1.0
-#: The log version of the newest release.
-RELEASED = 18
 
 
 class Administrator(MixedClient):
@@ -77,7 +76,7 @@ class Workload:
         #: Token of a lock -> when a node could respond to the latest request with this token.
         self.answered_us: dict[bytes, int] = {}
         #: The leader raises the log to this version, as if one member supported no higher one.
-        self._version_max = KNOWN if mix.version == NEWEST else RELEASED
+        self._version_max = KNOWN if mix.version == NEWEST else FLOOR
 
     @contextmanager
     def applied(self) -> Iterator[None]:
@@ -109,7 +108,7 @@ class Workload:
         return [(worker, worker.read_the_rest, "the jobs are read"), (reader, reader.read_all, "the values are read")]
 
     def check(self) -> None:
-        if self.replicas.version != (RELEASED if self.mix.version == PREVIOUS else KNOWN):
+        if self.replicas.version != (FLOOR if self.mix.version == PREVIOUS else KNOWN):
             self.run.fail(f"the log ends with version {self.replicas.version}, but the plan is {self.mix.version}")
         if text := next(chain(check_jobs(self.jobs, self.replicas.evicted), check_values(self.values)), ""):
             self.run.fail(text)
