@@ -48,7 +48,14 @@ class Version0Replay:
         return self._context(self._index, self._time_ms)
 
     def _rows(self) -> Iterator[bytes]:
-        return (row for chunk in self._machine.snapshot() for row in msgpack.decode(chunk))
+        """Joins the parts of a split row. The first release splits none."""
+        begun = b""
+        for item in (item for chunk in self._machine.snapshot() for item in msgpack.decode(chunk)):
+            if isinstance(item, list):
+                begun += item[0]
+            else:
+                yield begun + item
+                begun = b""
 
 
 # Locks
