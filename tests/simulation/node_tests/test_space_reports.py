@@ -217,3 +217,23 @@ def test_the_leader_drops_a_record_about_other_members_such_as_one_from_a_backup
         limits = replica.machine.limits
         assert proposed.result()["ok"] and (limits.short_node, limits.absent) == ("", ())
         assert push(world, leader)["ok"]
+
+
+def test_a_new_member_whose_disk_is_too_small_joins_once_data_is_removed():
+    """It learns the members only from the snapshot that it refuses."""
+    with cluster("cache") as world:
+        leader, new = world.leader("cache"), world.add_node()
+        replica = leader.context.nodes["cache"]
+        for number in range(30):
+            assert ask(world, leader, "/cache/put", key=f"k{number}", val="x" * 400_000, tags=["all"])["ok"]
+        replica.request_snapshot(drop_log=True)
+        Volume(10 * MIB, [new.disk])
+        new.start()
+        world.sleep(2)
+        assert ask(world, leader, "/admin/members", add={"id": new.name, "address": world.address(new.name)})["ok"]
+        world.sleep(12)
+        assert "not enough disk space" in new.context.nodes["cache"].status().not_ready_reason
+
+        assert ask(world, leader, "/cache/invalidate", tag="all")["ok"]
+
+        world.until(lambda: new.name in replica.configuration.voters, 30, "the new member votes")

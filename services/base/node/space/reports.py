@@ -69,9 +69,10 @@ class GroupReports:
 
     def _publish(self, own: Report) -> None:
         node, body, self.own = self._node, pack(to_builtins(own)), own
-        # All members get the report, so that a new leader comes to the same decision.
-        for name in node.configuration.members:
-            if name != node.id:
+        # All members get the report, so that a new leader comes to the same decision. A replica that waits for a
+        # snapshot may not know yet that its leader is a member.
+        for name in sorted({*node.configuration.members, node.leader}):
+            if name and name != node.id:
                 node.peers.send_beacon(name, BEACON, body)
         if node.machine.version < REPORTS_SINCE:
             self._old_members.send(own.room)
