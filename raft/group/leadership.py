@@ -81,9 +81,7 @@ class Leadership:
         try:
             reply = self.start_transfer(to) if leader == core.id else await self._transport.start_transfer(leader, to)
         except (ConnectionError, TimeoutError) as error:
-            raise OutcomeUnknown(
-                f"the leader {leader} did not reply; it is unreachable, or its release is too old for this request"
-            ) from error
+            raise OutcomeUnknown(f"the leader {leader} did not reply; check who leads, and try again") from error
         if reply.refusal:
             raise TransferFailed(reply.refusal)
         if reply.successor == leader:

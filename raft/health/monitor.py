@@ -263,8 +263,8 @@ class Monitor:
         figures = {self._id: self._figures(now_ms)}
         for name, link in self._links.links.items():
             peer = self._peers[name]
-            if link.connected and (peer.figures is None or now_ms - peer.heard_ms < FRESH_MS):
-                figures[name] = peer.figures or Figures()
+            if link.connected and peer.figures is not None and now_ms - peer.heard_ms < FRESH_MS:
+                figures[name] = peer.figures
         groups = self._groups()
         found = [each for group in groups for each in symptoms(group, figures, self._margin_ms)]
         found = self._without_those_of_the_load(found, now_ms)

@@ -40,8 +40,7 @@ class Group:
 
 
 def symptoms(group: Group, figures: Mapping[NodeId, Figures], margin_ms: int) -> Iterator[Sickness]:
-    """Yields the symptoms of the group's members. `figures` has the reachable nodes. An older release has the default
-    figures, which show no symptom."""
+    """Yields the symptoms of the group's members. `figures` has the nodes whose reports arrive."""
     for node in group.members:
         peers = {each: figures[each] for each in group.voters if each != node and each in figures}
         witnesses = [name for name, each in peers.items() if node in each.unsteady]

@@ -199,6 +199,19 @@ def test_a_stopped_member_does_not_keep_a_sick_leader_in_place(how):
         assert world.cover[f"log: {TRANSFER}"] == 1
 
 
+def test_a_member_with_a_lost_disk_does_not_keep_a_sick_leader_in_place():
+    """That member is connected, but its reports do not arrive."""
+    with cluster("n1", nodes=5) as world:
+        world.nodes["n5"].lose_disk()
+        world.nodes["n5"].start()
+        world.sleep(3)
+
+        distant(world)
+
+        world.until(lambda: world.leader("cache") not in (None, world.nodes["n1"]), WITHIN_S, "n1 has stepped down")
+        assert world.cover[f"log: {TRANSFER}"] == 1
+
+
 def test_the_backlog_for_a_frozen_member_is_no_saturation():
     with cluster("n1", "queue", nodes=5) as world:
         world.nodes["n5"].freeze()
