@@ -7,6 +7,7 @@ Marker files next to the data directory change the stub's behaviour:
 - `unready`: it reports that it is not ready.
 - `stuck`: it reports that its disk is stuck.
 - `too_new`: it reports data of a newer release.
+- `old`: it reports the log version of 0.3.0, which is below the floor.
 - `damaged`: it reports that its data of the group `queue` is damaged.
 - `refuse`: it exits at once with an error message.
 - `hang`: it ignores SIGTERM.
@@ -22,6 +23,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.server.process_file import INHERITED_VARIABLE, take_process
 
 STARTED = time.monotonic()
@@ -34,6 +36,7 @@ REDIS_PORT = os.environ.get("MUFAKAT_REDIS_PORT", "0")
 #: The delay of startup and shutdown if the marker file `late` exists.
 LATE_SECONDS = 1.0
 TOO_NEW = "a release that supports log version 9"
+OLD_LOG_VERSION = 16
 
 
 def accepts(port: int) -> bool:
@@ -44,6 +47,7 @@ def accepts(port: int) -> bool:
 def admission() -> dict[str, object]:
     # Do not probe the later nodes. If one of them is frozen, its backlog fills up and `accepts` blocks.
     leader = next(node_id for node_id, port in PORTS.items() if node_id == NODE_ID or accepts(port))
+    log_version = OLD_LOG_VERSION if (FOLDER / "old").exists() else FLOOR
     return {
         "role": 2 if leader == NODE_ID else 0,
         "role_name": "leader" if leader == NODE_ID else "follower",
@@ -53,6 +57,8 @@ def admission() -> dict[str, object]:
         "learners": [],
         "membership": "voter",
         "ready": True,
+        "version": log_version,
+        "known": log_version,
     }
 
 

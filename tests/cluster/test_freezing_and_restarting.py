@@ -157,6 +157,22 @@ def test_restart_keeps_the_majority_unless_it_is_forced(stubs):
 
 
 @pytest.mark.long
+def test_restart_stops_no_node_if_the_majority_is_too_old_for_a_rolling_upgrade(stubs):
+    before = pids(stubs)
+    mark(stubs, "node2", "old")
+    mark(stubs, "node3", "old")
+
+    for node_ids in ([], ["node1"]):
+        with pytest.raises(ClusterError, match=r"node2, node3 is too old .* `mufakat down` and `mufakat up`"):
+            restart_nodes(stubs, node_ids)
+    assert restarted(stubs, before) == []
+
+    # Together with node1, this node forms a new majority.
+    restart_nodes(stubs, ["node2"])
+    assert restarted(stubs, before) == ["node2"]
+
+
+@pytest.mark.long
 def test_restart_refuses_while_another_voter_stays_unready(stubs, monkeypatch):
     monkeypatch.setattr(restarting, "ELECTION_SECONDS_MAX", 0.2)
     mark(stubs, "node3", "unready")

@@ -8,6 +8,8 @@ readiness is the only condition for the next step.
 import time
 from collections.abc import Sequence
 
+from mufakat_server.services.base.replicated.floor import FLOOR
+
 from ..backends.backend import Backend
 from ..errors import ClusterError
 from ..inspection.local_view import LocalNode, LocalView, cluster_view_of
@@ -74,8 +76,8 @@ def _restart_next(context: LauncherContext, left: Sequence[Node], done_count: in
 
 
 def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[LocalNode]:
-    """Returns the nodes to restart now. Raises ClusterError if a group would lose its majority, or if the stored TLS
-    settings would not work."""
+    """Returns the nodes to restart now. Raises ClusterError if a group would lose its majority, or if a restarted
+    node could not work with its peers, because of their release or the stored TLS settings."""
     # Imported lazily, so that the other commands start fast.
     from ..inspection.tls_checks import check_files, peer_problems
 
@@ -84,6 +86,8 @@ def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[
     for _ in poll(ELECTION_SECONDS_MAX):
         view = cluster_view_of(backend, timeout_seconds=SLOW_PROBE_TIMEOUT_SECONDS)
         members = [member for member in view.nodes if member.node in left]
+        if not is_forced:
+            _check_releases(view, members)
         if absent := [member for member in members if member.absence]:
             return absent
         unready = _unready_without_report(backend, view)
@@ -105,6 +109,18 @@ def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[
         if not problems:
             return [member]
     raise ClusterError(f"{node_id} was not restarted: {' '.join(problems)} `--force` restarts it anyway.")
+
+
+def _check_releases(view: LocalView, members: Sequence[LocalNode]) -> None:
+    """Raises ClusterError if a restarted member would refuse so many peers as too old that it finds no majority."""
+    old = [id for id, report in view.reports.items() if any(each.known < FLOOR for each in report.groups.values())]
+    for member in members:
+        peers = [id for id in old if id != member.id]
+        if view.lost_without(peers, member.memberships):
+            raise ClusterError(
+                f"{member.id} was not restarted: the release of {', '.join(peers)} is too old for a rolling upgrade. "
+                "Upgrade all nodes at once, with `mufakat down` and `mufakat up`."
+            )
 
 
 def _unready_without_report(backend: Backend, view: LocalView) -> list[str]:
