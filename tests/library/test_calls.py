@@ -333,6 +333,19 @@ async def test_client_retries_after_a_response_that_is_no_json():
         assert await client.queue("q").send(1) == "1"
 
 
+async def test_greeting_of_an_old_release_is_reported_with_advice():
+    async def greet(request):
+        await (stream := web.WebSocketResponse()).prepare(request)
+        await stream.send_json([(0, 100, {"node": "n", "groups": ["cache"]})])
+        await stream.receive()
+        return stream
+
+    (app := web.Application()).router.add_get("/stream", greet)
+    async with TestServer(app) as server, mufakat.connect(f"127.0.0.1:{server.port}", timeout=1) as client:
+        with pytest.raises(mufakat.Unavailable, match="the greeting lacks 'site'; if the node's release is old"):
+            await client.cache().get("k")
+
+
 @pytest.mark.long
 async def test_refused_connection_raises_unavailable():
     server = http_node(queue_push=responds_with(ok=True, msg_id="1"))

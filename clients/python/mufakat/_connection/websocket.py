@@ -534,5 +534,9 @@ async def open_websocket(
         if error.status in TEMPORARY_STATUSES:
             raise Unreachable(f"{address} responded with status {error.status}") from error
         raise NoWebSocket(f"{address} rejected the WebSocket with status {error.status}") from error
-    except (OSError, ClientError, TimeoutError, msgspec.MsgspecError, ValueError, TypeError, KeyError) as error:
+    except KeyError as error:
+        raise Unreachable(
+            f"{address}: the greeting lacks {error}; if the node's release is old, upgrade it"
+        ) from error
+    except (OSError, ClientError, TimeoutError, msgspec.MsgspecError, ValueError, TypeError) as error:
         raise Unreachable(f"{address}: {why(error)}") from error
