@@ -218,15 +218,16 @@ class _Checker:
                     yield f"{seen} was asked for after the message was gone: {ended}"
 
     def _check_cancelled(self, life: MessageHistory) -> Iterator[str]:
-        """Checks that a cancelled message is not delivered again. Its current consumer may end the delivery, but
-        cannot extend it. A message reported as `not_found` may be a dead letter, which can reappear after a
-        redrive."""
+        """Checks that a cancelled message is not delivered again. Its current consumer may end the delivery, and
+        each extend reports the cancellation. A message reported as `not_found` may be a dead letter, which can
+        reappear after a redrive."""
         for cancel in life.cancels:
             later: list[Delivery | Popped | Peeked | Ending | ReplayedDelivery] = life.taken
             if cancel.state == "not_found":
                 later = [each for each in later if not self._redriven(life.queue, cancel.asked_us, each.told_us)]
             elif cancel.state == "in_flight":
-                later += [*life.told_again, *(each for each in life.endings if each.ok and each.kind == "extend")]
+                extends = (each for each in life.endings if each.ok and each.kind == "extend")
+                later += [*life.told_again, *(each for each in extends if each.state != "cancelled")]
             else:
                 later += [*life.told_again, *life.peeked, *(each for each in life.endings if each.ok)]
             for each in later:

@@ -68,7 +68,8 @@ class Ending:
     told_us: int | None = None
     #: None if the consumer received no response.
     ok: bool | None = None
-    #: State of the message according to the response to a nack.
+    #: State of the message according to the response to a nack. `cancelled` marks an extend that has renewed the
+    #: timeout, but reported `message_cancelled`.
     state: str = ""
     #: Only for an extend.
     visibility_s: float = 0.0

@@ -25,8 +25,8 @@ PAUSE_S = 0.6
 KINDS = {"quick": 4, "failing": 2, "slow": 1, "cancelled": 1}
 #: The share of the actions that freeze a worker, and the range of a freeze.
 FREEZE_SHARE, FREEZE_S = 0.15, (0.2, 3 * VISIBILITY_S)
-#: The delay of a failed job.
-SOON_S = 0.2
+#: A short delay of a failed job, and one that outlasts the run.
+SOON_S, LATE_S = 0.2, 3_600.0
 #: Choices for the numbers of healthy and of frozen workers in a trial. Two frozen workers can make a job a suspect,
 #: which keeps its place until its worker is idle. A second healthy worker would rightly wait for that.
 CREWS = ((1, 0), (2, 0), (1, 1), (1, 1), (2, 1), (1, 2))
@@ -95,7 +95,7 @@ class JobClient(Client):
 async def bad_workers_harm_no_others(run: Run, probe: Client) -> bool:
     """Checks that a place is taken exactly while its job runs, except for one timeout of each frozen worker."""
     random, before = probe.random, leadership(run, "queue")
-    queue = JobQueue(probe, f"jobs{probe.new_key()}", SOON_S)
+    queue = JobQueue(probe, f"jobs{probe.new_key()}", random.choice((SOON_S, LATE_S)))
     nodes = [name for name in run.world.nodes if await QueueClient(run, f"asker{probe.new_key()}", name).is_served()]
     if not nodes:
         return False
@@ -151,7 +151,7 @@ def _draw_jobs(queue: JobQueue) -> list[tuple[str, str]]:
     """The bad jobs come early, so that others wait behind them. The failing ones can fill their message group."""
     random = queue.client.random
     group = random.choice(GROUPS[1:])
-    jobs = [(kind, random.choice(GROUPS)) for kind in ("slow",) if random.random() < 0.4]
+    jobs = [(kind, random.choice(GROUPS)) for kind in ("slow", "cancelled") if random.random() < 0.4]
     if random.random() < 0.6:
         jobs += [("failing", group)] * max(1, queue.history.rules.limits[group])
     random.shuffle(jobs)

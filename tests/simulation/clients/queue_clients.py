@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from mufakat_server.services.base.replicated.versions import CANCELLED_EXTEND_SINCE
 from tests.simulation.checkers.queue_checker import judge
 from tests.simulation.checkers.queue_history import (
     Cancel,
@@ -431,18 +432,25 @@ class QueueClient(Client):
     async def _extend(self, delivery: Delivery) -> None:
         visibility_s = self.random.choice(VISIBILITIES_S)
         body = {"msg_id": delivery.msg_id, "receipt": str(delivery.receipt), "visibility": visibility_s}
+        version = self._log_version()
         asked = await self.request("/queue/extend", body)
         if asked.told is not None and asked.told.get("reason") == "message_cancelled":
             # The delivery stays active, and an ack would still succeed.
             self.world.count("queue: extend message_cancelled")
             if not any(each.msg_id == delivery.msg_id for each in self.record.cancels):
                 self.run.fail(f"{self.name} was told that {delivery} was cancelled, which nobody did")
-            # The log version decides whether the timeout has changed.
-            self._ended("extend", delivery, asked, None, visibility_s=visibility_s)
+            # The timeout is renewed too. That is uncertain while a new group has not raised its log version yet.
+            result = {"ok": True, "state": "cancelled"} if version >= CANCELLED_EXTEND_SINCE else None
+            self._ended("extend", delivery, asked, result, visibility_s=visibility_s)
             return
         if asked.told is None or not asked.told["ok"]:
             self.held.pop(delivery.receipt, None)
         self._ended("extend", delivery, asked, asked.told, visibility_s=visibility_s)
+
+    def _log_version(self) -> int:
+        """Returns a log version that the group has reached."""
+        leader = self.world.leader("queue")
+        return leader.context.nodes["queue"].machine.version if leader and leader.context else 0
 
     async def ack_all(self, deliveries: list[Delivery]) -> bool:
         """Acknowledges the deliveries in one request. Returns True if all acks succeeded."""

@@ -98,6 +98,11 @@ def judged(*steps: tuple[Any, ...]) -> str:
 GOT = ("got", "a", 1, 3, 4)
 BRIEF = ("got", "a", 1, 3, 4, {"visibility_s": 1})
 SECOND = {"number": 2}
+CANCELLED_AND_EXTENDED = (
+    BRIEF,
+    ("cancelled", "in_flight", 3, 3.2),
+    ("ended", "extend", 1, 3.5, 3.6, {"state": "cancelled", "visibility_s": 5.0}),
+)
 ONCE = {"enqueued": 1, "delivered": 1, "acknowledged": 1}
 
 BREAKS = [
@@ -184,6 +189,7 @@ BREAKS = [
     ("came after Cancel", GOT, ("cancelled", "in_flight", 4, 5), ("again", 1, 6)),
     ("came after Cancel", GOT, ("cancelled", "cancelled", 4, 5), ("ended", "ack", 1, 6, 7)),
     ("came after Cancel", ("cancelled", "not_found", 3, 4), ("got", "a", 1, 5, 6)),
+    ("was refused", *CANCELLED_AND_EXTENDED, ("ended", "ack", 1, 7, 8, {"ok": False})),
     ("are lost", ("cancelled", "not_found", 3, 4), ("drained", {"enqueued": 1})),
     (
         "counted purged_total",
@@ -203,6 +209,7 @@ HOLDS = {
     "cancelled, and acknowledged": [
         GOT, ("cancelled", "in_flight", 4, 5), ("ended", "ack", 1, 6, 7), ("drained", ONCE),
     ],
+    "cancelled, extended and timed out": [*CANCELLED_AND_EXTENDED, ("ended", "ack", 1, 7, 8.5, {"ok": False})],
     "a dead letter was not found": [("cancelled", "not_found", 3, 4), ("redriven", 5, 6), ("got", "a", 1, 5, 7)],
     "its producer never heard of it": [("put", "b", 1), ("got", "b", 1, 3, 4)],
     "acknowledged": [GOT, ("ended", "ack", 1, 5, 6), ("drained", ONCE)],
