@@ -73,9 +73,16 @@ async def begin(run: Run, queues: Sequence[QueueSetup], senders: Background, oth
         # In this queue, a single lost delivery turns the message into a dead letter.
         await client.ask("queue.config", {"queue": "idle", "max_deliveries": 1})
     others.start("read", run.judge.read(run.journal))
+    # The start of the subprocesses takes all processors, and would delay the programs that time their calls.
+    await serve_queues(run, [each for each in queues if each in COMMANDS], senders, others)
     for program in OTHERS:
         others.start(program.__name__, keep(run, program.__name__, program))
     senders.start("writes", keep(run, "writes", programs.writes))
+    await serve_queues(run, [each for each in queues if each not in COMMANDS], senders, others)
+    run.judge.begin()
+
+
+async def serve_queues(run: Run, queues: Sequence[QueueSetup], senders: Background, others: Background) -> None:
     for setup in queues:
         name = setup.queue
         for program in setup.consumers:
@@ -85,7 +92,6 @@ async def begin(run: Run, queues: Sequence[QueueSetup], senders: Background, oth
     async with asyncio.timeout(BEGIN_SECONDS_MAX):
         while not all(run.judge.is_consumed(setup.queue) for setup in queues):  # noqa: ASYNC110 - it has no event
             await asyncio.sleep(LOOK_SECONDS)
-    run.judge.begin()
 
 
 async def check_final_state(run: Run) -> None:
