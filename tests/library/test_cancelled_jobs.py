@@ -129,6 +129,31 @@ async def test_buffered_message_is_removed_at_once():
         assert not running.lost
 
 
+@pytest.mark.long
+@simulated
+async def test_suspect_that_is_cancelled_before_it_starts_frees_its_place_at_once(cluster, mk):
+    queue = mk.queue("q")
+    await queue.configure(concurrency=1, visibility=VISIBILITY_S)
+    suspect_id, _ = await queue.send_many(["suspect", "second"])
+    for _ in range(2):
+        await mk.ask("queue.deq", {"queue": "q", "visibility": 0.1, "wait": 5})
+    await mk.queue("other").send("running")
+
+    async def run_other_job():
+        async with aclosing(mk.queue("other").consume()) as others, await anext(others):
+            await asyncio.sleep(LINGER_S)
+
+    async with concurrently(run_other_job()), aclosing(queue.consume()) as messages:
+        await asyncio.sleep(0.5)
+        coming = asyncio.create_task(anext(messages))
+        await asyncio.sleep(0.5)
+        assert await has_stats(queue, in_flight=1, delivered_total=3) and not coming.done(), "the suspect waits"
+
+        await queue.cancel(suspect_id)
+
+        assert "second" == (await asyncio.wait_for(coming, VISIBILITY_S / 2)).payload
+
+
 async def test_extensions_end_when_the_node_has_removed_the_cancelled_message():
     """A node of 0.4.0 does not extend a cancelled message, which therefore times out."""
     async with scripted(queue_deq=given(), queue_extend=CANCELLED) as (client, node):

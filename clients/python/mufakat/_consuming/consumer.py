@@ -139,12 +139,13 @@ class Consumer(Holder):
 
     async def _isolate(self, suspect: Message[Any]) -> bool:
         """Waits until the suspect can run alone. Returns False if it was cancelled or requeued in the meantime."""
-        self.is_nested = False
+        self.is_nested, suspect.stage = False, "buffered"
         try:
             await self.isolation.prepare(self, suspect, suspect.renew)
         except BaseException:
             self._return(suspect)
             raise
+        suspect.stage = "taken"
         return not suspect.lost
 
     async def _wait(self) -> Message[Any]:
