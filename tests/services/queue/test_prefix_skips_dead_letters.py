@@ -67,6 +67,20 @@ def test_dead_letter_becomes_a_job_again(queue, to):
     assert by_prefix(queue) == [1]
 
 
+def test_job_that_was_redriven_and_has_failed_before_the_mark_is_still_delivered(queue):
+    """Its record has the same fields as that of a dead letter that was nacked with a reason."""
+    queue.version = DEAD_MARK_SINCE - 1
+    fail(queue, 1)
+    queue(MoveOn((Step(int(queue(Move("t:dead", "t:other", 0, 0))["move_id"]), 0, 9),)))
+    queue(Reject(*by_prefix(queue)))
+    queue(Redrive("t:other"))
+    queue(Nack(*by_prefix(queue), reason="failed again"), 5)
+
+    queue.raise_to(DEAD_MARK_SINCE)
+
+    assert by_prefix(queue) == [1]
+
+
 def test_cost_of_a_delivery_does_not_depend_on_the_dead_letters_ahead(queue):
     def lines_for_a_job():
         lines = []
