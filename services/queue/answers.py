@@ -230,6 +230,8 @@ class QueueState(Struct, kw_only=True):
     #: Number of message groups whose next message waits for the rate of its group.
     groups_waiting_for_rate: int
     bytes: int
+    #: The size of the rates and holds of its message groups. It counts towards `max_bytes`, but not in `bytes`.
+    rate_bytes: int
     dead_bytes: int
     #: The used share of the space for its dead letters. Above 1, the queue refuses sends.
     dead_fullness: float

@@ -182,6 +182,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
         "exceptions": limits.exceptions,
         "groups_waiting_for_rate": limits.waiting_for_rate,
         "bytes": queue.shown_bytes,
+        "rate_bytes": queue.rate_bytes(shown.version),
         "dead_bytes": queue.dead_bytes,
         "dead_fullness": 0.0 if dead_usage is None else dead_usage.ratio,
         "enqueued_total": counters.enqueued,

@@ -49,6 +49,7 @@ class QueueResult(TypedDict):
     exceptions: int
     groups_waiting_for_rate: int
     bytes: int
+    rate_bytes: int
     dead_bytes: int
     dead_fullness: float
     enqueued_total: int

@@ -139,6 +139,8 @@ def test_buckets_stop_only_their_own_queue(queue, max_bytes, named):
 
     assert named in result["detail"] and "rates and holds" in result["detail"]
     assert capacity.largest_queue(queue.machine.store, "memory_bytes_max") == "q"
+    stats = queries.describe(queue.machine.store, "q", queue.time_ms)
+    assert (stats["bytes"], stats["rate_bytes"]) == (0, queue.machine.used()["memory_bytes_max"])
     assert queue(Enqueue("other", b"1" * 400))["ok"]
 
 
