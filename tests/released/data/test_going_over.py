@@ -29,7 +29,11 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
 def states(world: World, group: str) -> set[tuple[int, tuple[bytes, ...]]]:
     """Returns the distinct pairs of applied index and snapshot among the running nodes."""
     nodes = [node.context.nodes[group] for node in world.nodes.values() if node.context is not None]
-    return {(node.applier.applied_index, tuple(node.machine.snapshot())) for node in nodes}
+    # A node has no state while it installs the leader's snapshot.
+    return {
+        (node.applier.applied_index, tuple(node.machine.snapshot() if node.machine.has_state else ()))
+        for node in nodes
+    }
 
 
 def check_gone_over(world: World) -> None:
