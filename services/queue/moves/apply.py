@@ -132,7 +132,8 @@ def _next_of(store: QueueStore, context: ApplyContext, queue: Queue, scope: Move
     if head is None:
         store.dispatcher.activate_groups(context)
         head = _next_in_scope(store, queue, scope) or moving.first_of_waiting_groups(store, queue, scope)
-    if head is None and scope.ready and not moving.has_only_held_up(store, queue):
+    # If `waiting_groups` remain, this entry has used up its budget, and the next one continues with them.
+    if head is None and scope.ready and not scope.waiting_groups and not moving.has_only_held_up(store, queue):
         # Newer messages are ahead. Take the oldest, so that arrivals with a high priority cannot starve the move.
         head = min(moving.heads(store, queue), key=lambda each: each[1].ready_ms, default=None)
     return head

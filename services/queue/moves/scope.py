@@ -30,12 +30,14 @@ class MoveScope(Struct):
         if self.waiting_groups is not None and first_position < self.before_id and group not in self.waiting_groups:
             self.waiting_groups.add(group)
 
-    def fields(self) -> list[Any]:
-        """Returns the fields for a snapshot. Older releases must be able to read the scopes of their log versions."""
+    def rows(self, groups_max: int) -> list[list[Any]]:
+        """Returns the fields for a snapshot, once for each `groups_max` of the `waiting_groups`. Older releases must
+        be able to read the scopes of their log versions."""
         fields: list[Any] = [self.before_id, self.began_ms, self.ready]
-        if self.waiting_groups is not None:
-            return [*fields, "", [*self.waiting_groups]]
-        return [*fields, self.group] if self.group else fields
+        if self.waiting_groups is None:
+            return [[*fields, self.group] if self.group else fields]
+        names = [*self.waiting_groups]
+        return [[*fields, "", names[first : first + groups_max]] for first in range(0, len(names) or 1, groups_max)]
 
     def includes(self, message_id: int, message: Message) -> bool:
         """Returns True for a ready message in the scope. A message that returns from another queue keeps its id,
@@ -48,7 +50,15 @@ class MoveScope(Struct):
 
 
 def restored_scope(
-    before_id: int, began_ms: int, ready: int, group: str = "", waiting: list[str] | None = None
+    earlier: MoveScope | None,
+    before_id: int,
+    began_ms: int,
+    ready: int,
+    group: str = "",
+    waiting: list[str] | None = None,
 ) -> MoveScope:
-    """The inverse of `MoveScope.fields`."""
-    return MoveScope(before_id, began_ms, ready, group, None if waiting is None else SortedSet(waiting))
+    """Restores one of the `MoveScope.rows`. `earlier` is the result of the row before it."""
+    scope = earlier or MoveScope(before_id, began_ms, ready, group, None if waiting is None else SortedSet())
+    if scope.waiting_groups is not None and waiting:
+        scope.waiting_groups.add_all(waiting)
+    return scope

@@ -17,7 +17,7 @@ records are then produced lazily while the state machine keeps running.
 | the order of messages, sets of queues, and limits | see `delivery.records` |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
-| `["scope", queue, fields of MoveScope...]` | every queue with a running move; after the messages |
+| `["scope", queue, fields of MoveScope...]` | see `MoveScope.rows`; after the messages |
 | `["sweep", ...]` | see `Sweeps.records`; before the messages if these may include leftovers |
 
 In a message, `consumer` is written as `[name, node]`, and `details` as a list of its fields. Add new fields only at
@@ -93,7 +93,7 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
         if queue.running:
             running.append((queue.name, [*queue.running], [*queue.running.values()]))
         if queue.move_scope is not None:
-            scopes.append(["scope", queue.name, *queue.move_scope.fields()])
+            scopes += (["scope", queue.name, *row] for row in queue.move_scope.rows(IDS_PER_RECORD))
     messages = store.messages.copy()
     has_refs = version >= PAYLOAD_FILES_SINCE
     rows = _records_with_refs("messages", messages) if has_refs else _message_records("messages", messages.items())
@@ -230,7 +230,7 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
             case ["moves" | "move", *_]:
                 store.moves.restore(record)
             case ["scope", name, *fields]:
-                store.queues[name].move_scope = restored_scope(*fields)
+                store.queues[name].move_scope = restored_scope(store.queues[name].move_scope, *fields)
             case ["sweep", *_]:
                 store.sweeps.restore(record)
             case _:

@@ -49,7 +49,7 @@ async def run_sweep(call: Call[QueueMachine], step: SweepStep, *, background: bo
         # `propose` cannot see the fields of the step. An older node would ignore a `group`, and purge all groups.
         raise NotKnownToAll()
     if isinstance(step, Purge):
-        await _wait_redrives(call, step.queue)
+        await _wait_redrives(call, step)
     result = await call.replicate_at(node, StartSweep(step.OP, fields_of(step)), step)
     if background or "sweep_id" not in result:
         return result
@@ -63,13 +63,15 @@ async def wait_old_deletes(call: Call[QueueMachine], name: str) -> None:
             await _wait_earlier(call, sweep)
 
 
-async def _wait_redrives(call: Call[QueueMachine], name: str) -> None:
-    """Waits for the redrives of a queue. A purge would treat the messages that they have not reached as dead."""
+async def _wait_redrives(call: Call[QueueMachine], purge: Purge) -> None:
+    """Waits for the redrives that overlap a purge. It would treat the messages that they have not reached as dead."""
     # Another node may just have acknowledged a redrive.
     store = (await call.linearizable()).store
-    for sweep in store.sweeps.of(name):
+    for sweep in store.sweeps.of(purge.queue):
+        step = sweep.next_step
+        overlaps = isinstance(step, Redrive) and (not purge.group or step.group in ("", purge.group))
         # A retry only joins its first attempt, which has already waited.
-        if isinstance(sweep.next_step, Redrive) and not call.has_known_key():
+        if overlaps and not call.has_known_key():
             await _wait_earlier(call, sweep)
 
 

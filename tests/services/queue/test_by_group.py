@@ -16,7 +16,7 @@ from mufakat_server.services.queue.delivery import group_turns, message_groups
 from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.moves.apply import is_blocked
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated import commands, machine
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Configure,
@@ -31,6 +31,7 @@ from mufakat_server.services.queue.replicated.commands import (
     rows_of,
 )
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from mufakat_server.services.queue.storage import snapshots
 from mufakat_server.services.queue.sweeps import steps
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, SweepStep, fields_of
 from tests.services.queue.driver import Driver
@@ -286,6 +287,32 @@ def test_move_is_not_starved_by_urgent_messages_of_a_group_without_order(queue):
     assert (result, ready(queue, "to")) == (("completed", 2, None), [b"1", b"2"])
 
 
+def test_move_takes_no_newer_message_while_it_searches_the_groups(queue, monkeypatch):
+    queue(Configure("dead", group_concurrency=0))
+    for group in "abcdefghz":
+        put(queue, "dead", b"old", b"old", group=group)
+    monkeypatch.setattr(machine, "EXPIRED_PER_ENTRY_MAX", 1)
+    move_id = begin(queue, to="to")
+    put(queue, "dead", b"new", b"new")
+    queue(Enqueue("dead", b"urgent", 5, group="z"))
+
+    for _ in range(30):
+        result = go_on(queue, move_id)
+
+    assert (result, ready(queue, "to")) == (("completed", 18, None), [b"old"] * 18)
+
+
+def test_snapshot_splits_the_waiting_groups_of_a_move(queue, monkeypatch):
+    monkeypatch.setattr(snapshots, "IDS_PER_RECORD", 2)
+    for group in "abcde":
+        queue(ConfigureGroup("dead", group, paused=True))
+        put(queue, "dead", b"1", group=group)
+    begin(queue, to="to")
+
+    assert [each[-1] for each in queue.state() if each[0] == "scope"] == [["a", "b"], ["c", "d"], ["e"]]
+    assert queue.restored().state() == queue.state()
+
+
 def test_move_of_a_group_does_not_get_it_ahead_for_consumers(queue):
     put(queue, "q", b"a1", b"a2", b"a3", group="a")
     put(queue, "q", b"b1", group="b")
@@ -350,6 +377,23 @@ async def test_running_purge_of_a_group_leaves_the_other_groups_alone(served, mo
     assert (await served.get("sweeps", queue="q"))[1]["sweeps"][0]["group"] == "b"
     assert (await served.ok("push", once))["duplicate"]
     assert (await served.ok("redrive", {"queue": "q"}))["moved"] == 1
+
+
+@pytest.mark.parametrize(
+    ("redriven", "purged", "waits"),
+    [("a", "b", False), ("a", "a", True), ("a", "", True), ("", "b", True)],
+)
+async def test_purge_waits_only_for_a_redrive_of_its_messages(served, monkeypatch, redriven, purged, waits):
+    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
+    for group in "aa":
+        await served.ok("push", {"queue": "q", "payload": 0, "group": group})
+        await served.ok("reject", await served.delivery("q"))
+    served.node.log.apply(start(Redrive("q", group=redriven)))
+
+    await served.ok("purge", {"queue": "q", **({"group": purged} if purged else {})})
+
+    _, listed = await served.get("sweeps", queue="q", sweep_id="1")
+    assert listed["sweeps"][0]["state"] == ("completed" if waits else "running")
 
 
 @pytest.mark.parametrize("group", [None, "", 7], ids=repr)
