@@ -13,7 +13,7 @@ import mufakat.sync
 WITHOUT_ASYNCIO = {"Client": {"begin", "name"}}
 #: Only in the asyncio API: members that the library's modules use internally.
 WITH_ASYNCIO = {
-    "Client": {"calls", "new_calls", "see_through", "wait_requests"},
+    "Client": {"acquiring", "calls", "new_calls", "see_through", "wait_requests"},
     "Lock": {"for_leading"},
     "Held": {"guard", "on_closed", "on_lost"},
     "Message": {

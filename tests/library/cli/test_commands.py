@@ -539,15 +539,15 @@ def test_long_listing_fetches_several_pages(cli, key, monkeypatch):
     assert f"{key}3" == told["next"]
 
 
-@pytest.mark.parametrize("fields", [{}, {"sharers": []}, {"sharers": ["node1", "node3"]}])
-def test_listing_names_the_sharers_if_there_are_any(cli, monkeypatch, fields):
-    monkeypatch.setattr(asking.Cluster, "read", lambda *_, **__: {"lines": [], **fields})
+@pytest.mark.parametrize("sharers", [[], ["node1", "node3"]])
+def test_listing_names_the_sharers_if_there_are_any(cli, monkeypatch, sharers):
+    monkeypatch.setattr(asking.Cluster, "read", lambda *_, **__: {"lines": [], "next": None, "sharers": sharers})
     # Notes appear only on a terminal.
     monkeypatch.setattr("mufakat_cli.cache.note", showing.warn)
 
-    named = cli("cache", "lines").stderr.partition("share every line: ")[2].strip()
+    done = cli("cache", "lines")
 
-    assert ", ".join(fields.get("sharers", [])) == named
+    assert (0, ", ".join(sharers)) == (done.exit_code, done.stderr.partition("share every line: ")[2].strip())
 
 
 def test_control_characters_and_markup_in_names_are_escaped(cli, key):

@@ -176,7 +176,7 @@ def test_failed_page_leaves_no_valid_document(capsys):
 
 def serve(monkeypatch: pytest.MonkeyPatch, *pages: dict[str, Any]) -> None:
     responses = iter(pages)
-    monkeypatch.setattr(Cluster, "read", lambda *_, **__: next(responses))
+    monkeypatch.setattr(Cluster, "read", lambda *_, **__: {"next": None, "sharers": [], **next(responses)})
 
 
 def test_column_of_a_later_page_gets_a_heading_and_stays(cli, monkeypatch):

@@ -87,6 +87,7 @@ async def test_cron_schedule_fires_every_monday_at_eight(served):
         "skipped_total": 0,
         "group": None,
         "dedup_id": None,
+        "dedup": None,
     }
 
 
