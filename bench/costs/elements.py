@@ -55,7 +55,7 @@ def _our_bytes(add: str, per_key: int, elements: int) -> float:
                 words = _words(add, per_key, index)
                 staged.begin()
                 COMMANDS[words[0]].on_staged(staged, words)
-            assert group.apply(conditional_write_of(Batch(staged), "node1", "boot", group.index))["ok"]
+            assert group.apply(conditional_write_of(Batch(staged), "node1", "boot", group.index, ()))["ok"]
 
     add_all(range(elements, elements + WARM_UP))
     before = resident_bytes()
