@@ -102,9 +102,9 @@ def attempts(request, monkeypatch):
         monkeypatch.setattr("mufakat._connection.nodes.open_websocket", AsyncMock(side_effect=NoWebSocket))
     operations, attempt = [], Calls._try
 
-    def record(calls, group, link, operation, *rest):
+    def record(calls, link, operation, *rest):
         operations.append(operation)
-        return attempt(calls, group, link, operation, *rest)
+        return attempt(calls, link, operation, *rest)
 
     monkeypatch.setattr(Calls, "_try", record)
     return operations
