@@ -97,6 +97,9 @@ class GroupDisk:
             self._ceiling_bytes = usage.total_bytes + credit
             # A leader must append every entry, so it moves its role to a voter that has more space.
             self._node.leave_leadership(decision.avoided)
+        elif not usage.is_taking_snapshot:
+            # The space of a deleted file is no credit. The log would otherwise fill the disk with it.
+            self._ceiling_bytes = min(self._ceiling_bytes, usage.total_bytes + credit)
         return max(0, min(credit, self._ceiling_bytes - usage.total_bytes))
 
     def _may_grow(self, plan: DiskPlan, files: GroupFiles, decision: Decision) -> bool:
