@@ -66,13 +66,8 @@ class Shortage(CommandResult, total=False):
 
 def may_lack_space(context: NodeContext, node: Replica[QueueMachine]) -> bool:
     """Returns False if `shortage` would find none. It is much cheaper."""
-    return bool(_short_node(context, node)) or node.machine.limits.room is not None
-
-
-def _short_node(context: NodeContext, node: Replica[QueueMachine]) -> str | None:
-    """A report arrives before the leader's log entry, which may wait behind sends that fill the disk. The entry also
-    reaches a node that gets no reports from the short one."""
-    return context.space.short_node or node.machine.limits.short_node or local_queues(context).disk_guard.short_node()
+    limits, guard = node.machine.limits, local_queues(context).disk_guard
+    return bool(context.space.short_node or limits.short_node or guard.reports) or limits.room is not None
 
 
 def shortage(
@@ -82,7 +77,10 @@ def shortage(
     effect: str = "no message was added",
 ) -> Shortage | None:
     """Returns the rejection of new data in `queues`, or None if the nodes have space for it."""
-    if short := _short_node(context, node):
+    # A report arrives before the leader's log entry, which may wait behind sends that fill the disk. The entry also
+    # reaches a node that gets no reports from the short one.
+    known = context.space.short_node or node.machine.limits.short_node
+    if short := known or local_queues(context).disk_guard.short_node():
         return Shortage(
             reason="quota",
             detail=f"The disk of {short} is nearly full, so {effect}. Consume or purge messages, or free "
