@@ -5,4 +5,9 @@ limits in docs/operate/sick-nodes.md.
 """
 
 #: The cause, by seed.
-KNOWN_HARMS: dict[int, str] = {}
+KNOWN_HARMS: dict[int, str] = {
+    321: (
+        "All links begin to lose packets just before a distant leader hands over, so the group still looks calm. "
+        "The leadership returns after 21 s."
+    ),
+}
