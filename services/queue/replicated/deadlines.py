@@ -83,7 +83,7 @@ class DeadlineCalendar(Generic[Id]):
                 self._first_far = self._far_numbers.first()
 
     def pop_due(self, now_ms: int) -> Id | None:
-        """Removes and returns the id with the earliest deadline, or None if nothing is due at `now_ms`."""
+        """Removes the earliest deadline that is due, and returns its id. Returns None if no deadline is due."""
         if not self._near and now_ms >> BUCKET_BITS > self._horizon:
             self.advance_horizon(now_ms)
         first = self._near.first()

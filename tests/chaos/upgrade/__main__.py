@@ -32,7 +32,7 @@ from tests.library.adapters import addresses_of
 from tests.released import NEWEST
 from tests.released.checkout import check_out, command_of
 
-#: The range of the pause between two restarts.
+#: The range of the pause between two restarts. The programs work meanwhile, so that each restart meets their load.
 CALM_SECONDS = (1.0, 3.0)
 
 

@@ -109,6 +109,7 @@ class Worker:
 
     def _work_in_thread(self, number: int) -> None:
         with self._attempt(number) as attempt:
+            # The sleep is the job's work, and takes virtual time.
             time.sleep(self._duration_s(number))
             self._maybe_fail(attempt)
 
