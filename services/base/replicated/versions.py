@@ -22,7 +22,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 21
+KNOWN = 22
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -168,6 +168,8 @@ OWN_BUCKETS_SINCE = 21
 STORED_VERSION_SINCE = 21
 #: Queue: a new move finds all message groups that a limit, pause or hold stops. Before, it finds only the oldest.
 WAITING_GROUPS_SINCE = 21
+
+# Version 22.
 
 
 class UnknownCommand(ValueError):
