@@ -11,7 +11,9 @@ import { Log } from "./log/view.js";
 import { Outdated } from "./outdated_notice.js";
 import { Queues } from "./queues/view.js";
 import { Results, SearchField } from "./search.js";
+import { Dialogs } from "./shared/action.js";
 import { useSite } from "./shared/components.js";
+import { localZone } from "./shared/format.js";
 import { to, useRoute } from "./shared/route.js";
 import { TryIt, describe } from "./try_it/view.js";
 
@@ -72,11 +74,11 @@ function Page() {
     ${site.nodes.size && !site.needsToken ? html`<${Outdated} site=${site} groups=${groups} />` : null}
     <main id="main" tabindex="-1">
       ${site.needsToken ? html`<${AskToken} problem=${token ? site.problem : null} onToken=${keepToken} />`
-        : site.nodes.size ? html`<${Limited} site=${site} /><${View} site=${site} asked=${asked} />`
+        : site.nodes.size ? html`<${Limited} site=${site} /><${Dialogs} site=${site}><${View} site=${site} asked=${asked} /><//>`
         : html`<p class=${site.problem ? "problem" : "quiet"} role="status">${site.problem ?? "Connecting…"}</p>`}
     </main>
     <footer>
-      <span>${site.greeting ? `Served by ${site.greeting.node}, ${versionsOf(site)} · ` : ""}</span>
+      <span>${site.greeting ? `Served by ${site.greeting.node}, ${versionsOf(site)} · ` : ""}Times of day are in ${localZone()} · </span>
       <a href="${site.address}/docs">HTTP interface</a>
     </footer>`;
 }

@@ -28,6 +28,15 @@ export function parseWritten(text) {
     typeof value === "number" && context?.source && context.source !== String(value) ? new Written(context.source) : value);
 }
 
+/** Parses the JSON of a form field. Returns `{value}`, or `{obstacle}` with the error in words. */
+export function parseField(text) {
+  try {
+    return { value: parseWritten(text) };
+  } catch (error) {
+    return { obstacle: `This is not valid JSON. A text needs double quotes. ${error.message}` };
+  }
+}
+
 export function stringify(value, indent) {
   return JSON.stringify(value, (_, each) => (each instanceof Written ? JSON.rawJSON(each.source) : each), indent);
 }

@@ -86,6 +86,14 @@ export class Site {
     this.isFrozen = false;
     /** The polled responses on the screen, as `{answeredAt, dueAt}`. A response counts as old from `dueAt` on. */
     this.polls = new Set();
+    /** Counts the calls of `refresh`. */
+    this.round = 0;
+  }
+
+  /** Makes every poll ask again at once, so that the page shows the effect of a change. */
+  refresh() {
+    this.round += 1;
+    this.#changed();
   }
 
   freeze(isFrozen) {
@@ -176,9 +184,8 @@ export class Site {
    * Runs an operation on `node`, or on any node of `group`, which defaults to the operation's group. All attempts of
    * a write use the same idempotency key, so it is applied only once. Rejects with `Refused` or `Lost`.
    */
-  ask(operation, body = {}, { node, wait, group = operation.split(".")[0] } = {}) {
-    const key = randomKey();
-    return this.atAnyNode(group, ({ stream }) => stream.ask(operation, body, { key, wait }), node);
+  ask(operation, body = {}, { node, wait, group = operation.split(".")[0], key = randomKey(), permit } = {}) {
+    return this.atAnyNode(group, ({ stream }) => stream.ask(operation, body, { key, wait, permit }), node);
   }
 
   /** Calls `attempt` with one node of the group after another, until it succeeds or another node would not help. */
@@ -457,7 +464,7 @@ function streamUrl(base) {
   return url.href;
 }
 
-function randomKey() {
+export function randomKey() {
   return [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 

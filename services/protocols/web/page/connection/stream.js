@@ -11,7 +11,7 @@ const CONNECT_MS_MAX = 3000;
 /** An error response. `status` and `reason` are the same as over HTTP, and the message is the `detail` field. */
 export class Refused extends Error {
   constructor(status, body) {
-    super(body?.detail ?? `The node answered ${status}.`);
+    super(body?.detail ?? (body?.reason ? `The request was refused: ${body.reason.replaceAll("_", " ")}.` : `The node answered ${status}.`));
     this.status = status;
     this.reason = body?.reason;
     this.body = body;

@@ -49,7 +49,7 @@ export function useAnswer(site, operation, body, { every = 2000, node, group, is
       isOver = true;
       clearTimeout(timer);
     };
-  }, [site, asked, round, site.isFrozen]);
+  }, [site, asked, round, site.round, site.isFrozen]);
   const isOurs = found.asked === asked;
   useEffect(() => {
     if (!isOurs || !found.answer || isOptional || !(every || found.problem)) return undefined;
@@ -88,7 +88,7 @@ export function useAnswers(site, nodes, operation, body, every = 5000) {
       isOver = true;
       clearInterval(timer);
     };
-  }, [site, asked, ids.join(), round]);
+  }, [site, asked, ids.join(), round, site.round]);
   const all = (field) => Object.fromEntries(
     ids.filter((id) => found[id]?.asked === asked && found[id][field]).map((id) => [id, found[id][field]]));
   return { answers: all("answer"), problems: all("problem"), again: () => setRound((before) => before + 1) };

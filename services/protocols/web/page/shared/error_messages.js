@@ -17,6 +17,11 @@ export function isOutage(error) {
   return error instanceof Lost || ["no_leader", "no_quorum", "outcome_unknown"].includes(error.reason);
 }
 
+/** True if the same request can succeed later. */
+export function isTemporary(error) {
+  return error instanceof Lost || Object.hasOwn(CAUSES, error.reason);
+}
+
 /** Returns the text for an error. `error.isPolled` is true if the page repeats the request by itself. */
 export function explain(error) {
   if (error.reason === "forbidden") return `Your token does not allow this. ${error.message}`;

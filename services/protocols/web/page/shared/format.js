@@ -17,16 +17,19 @@ export function bytes(value) {
   return `${value < 10 && unit > 0 ? value.toFixed(1) : Math.round(value)} ${UNITS[unit]}`;
 }
 
-/** Formats a duration with one or two units: `340 ms`, `12 s`, `3 min`, `2 h 5 min`, `4 d`. */
+/** The pairs of units for long durations, as [limit in seconds, large unit, small unit]. */
+const SPANS = [[3600, "min", "s"], [48 * 3600, "h", "min"], [Infinity, "d", "h"]];
+const UNIT_SECONDS = { s: 1, min: 60, h: 3600, d: 86_400 };
+
+/** Formats a duration, rounded to its last unit: `340 ms`, `12 s`, `1 min 59 s`, `2 h 5 min`, `2 d 23 h`. */
 export function duration(seconds) {
   if (seconds === null || seconds === undefined) return "–";
   if (seconds < 1) return `${Math.round(seconds * 1000)} ms`;
   if (seconds < 100) return `${seconds < 10 ? seconds.toFixed(1) : Math.round(seconds)} s`;
-  const minutes = Math.floor(seconds / 60);
-  if (minutes < 100) return `${minutes} min`;
-  const hours = Math.floor(minutes / 60);
-  if (hours < 48) return minutes % 60 && hours < 10 ? `${hours} h ${minutes % 60} min` : `${hours} h`;
-  return `${Math.floor(hours / 24)} d`;
+  const roundedTo = (unit) => Math.round(seconds / UNIT_SECONDS[unit]) * UNIT_SECONDS[unit];
+  const [, large, small] = SPANS.find(([limit, , unit]) => roundedTo(unit) < limit) ?? SPANS.at(-1);
+  const rest = (roundedTo(small) % UNIT_SECONDS[large]) / UNIT_SECONDS[small];
+  return `${count(Math.floor(roundedTo(small) / UNIT_SECONDS[large]))} ${large}${rest ? ` ${rest} ${small}` : ""}`;
 }
 
 export function rate(perSecond) {
@@ -41,10 +44,26 @@ export function timeOfDay(at, withMs = false) {
   return new Date(at).toLocaleTimeString("en", options);
 }
 
-/** Formats a date and time in the browser's time zone, as in `2026-12-28 08:00`. `at` is in milliseconds since 1970. */
+/** Formats a time in the browser's zone, as in `2026-12-28 08:00 UTC+01:00`. `at` is in milliseconds since 1970. */
 export function dateAndTime(at) {
   const local = new Date(at - new Date(at).getTimezoneOffset() * 60_000);
-  return local.toISOString().slice(0, 16).replace("T", " ");
+  return `${local.toISOString().slice(0, 16).replace("T", " ")} ${localZone(at)}`;
+}
+
+/** Formats a time such as `2026-12-28T08:00:30+01:00` in its own zone. Seconds are shown unless they are 0. */
+export function zonedTime(iso) {
+  const [, day, time, offset] = /^(.+)T([\d:]+)[.\d]*(.*)$/.exec(iso);
+  return `${day} ${time.replace(/^(..:..):00$/, "$1")} ${zoneOf(offset)}`;
+}
+
+/** Returns the browser's time zone at a time, as in `UTC+01:00`. */
+export function localZone(at = Date.now()) {
+  const minutes = -new Date(at).getTimezoneOffset();
+  return zoneOf(`${minutes < 0 ? "-" : "+"}${new Date(Math.abs(minutes) * 60_000).toISOString().slice(11, 16)}`);
+}
+
+function zoneOf(offset) {
+  return ["Z", "+00:00"].includes(offset) ? "UTC" : `UTC${offset}`;
 }
 
 export function plural(number, one, many = `${one}s`) {
