@@ -34,7 +34,9 @@ def with_dependencies(name: str, *, resolution: str) -> list[Command]:
     """Runs the main tests and those of all workers with other versions of the packages that users install."""
     venv = f"build/{name}"
     adapters = [f"tests/library/frameworks/test_{name}.py" for name in ("celery", "taskiq")]
-    wanted = "-r pyproject.toml -r clients/python/pyproject.toml --extra certs,celery,dogpile,taskiq"
+    extras = "certs,celery,dogpile,opentelemetry,reload,taskiq"
+    # Each version of OpenTelemetry's SDK needs the same version of its API.
+    wanted = f"-r pyproject.toml -r clients/python/pyproject.toml --extra {extras} opentelemetry-sdk>=1.27"
     return [
         make(f"VENV={venv} {venv}/.installed-test"),
         module(f"uv pip install --python {venv} --upgrade --only-binary :all: --resolution {resolution} {wanted}"),

@@ -82,7 +82,9 @@ def test_the_packages_of_optional_features_are_installed_where_they_have_wheels(
 
 
 def test_the_main_tests_install_no_browser_site_builder_or_type_checker():
-    assert {"playwright", "sphinx", "mypy", "basedpyright"} <= pins("dev.txt").keys() - pins("test.txt").keys()
+    tools = {"playwright", "sphinx", "mypy", "basedpyright", "pyright"}
+
+    assert tools <= pins("dev.txt").keys() - pins("test.txt").keys()
 
 
 def test_the_dependencies_page_lists_exactly_the_declared_dependencies():
