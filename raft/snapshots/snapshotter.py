@@ -215,8 +215,9 @@ class Snapshotter:
         if self._machine.payloads is not None:
             self.reader.maybe_restore()
             self.verifier.on_pulse()
-        is_wanted = self.is_requested or self.reader.wants_snapshot or self.keeper.wants_snapshot(self.interval.bytes)
-        if is_wanted and self._core.now_ms >= self._not_before_ms:
+        is_wanted = self.reader.wants_snapshot or self.keeper.wants_snapshot(self.interval.bytes)
+        # A request does not wait after a failure. The service asks when a snapshot fits, and that may not last.
+        if self.is_requested or (is_wanted and self._core.now_ms >= self._not_before_ms):
             self._begin_taking()
 
     def _begin_taking(self) -> bool:

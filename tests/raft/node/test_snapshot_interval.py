@@ -104,3 +104,19 @@ async def test_a_dropped_log_leaves_the_memory_and_a_stopped_follower_still_catc
         leader.request_snapshot()
         await eventually(lambda: leader.snapshotter.taken == 2)
         assert leader.core.log.first_index == first
+
+
+async def test_a_requested_snapshot_does_not_wait_after_a_failed_one():
+    """Regression: the log of a small follower took its last bytes meanwhile, and no snapshot fitted afterwards."""
+    async with Group("a") as group:
+        node = await group.leader()
+        await node.propose(b"x")
+        group.files["a"].no_new_files = True
+        node.request_snapshot()
+        await eventually(lambda: not node.snapshotter.is_requested and not node.snapshotter.taking)
+        assert not node.snapshotter.taken
+
+        group.files["a"].no_new_files = False
+        node.request_snapshot()
+
+        assert await group.seconds_of(eventually(lambda: node.snapshotter.taken)) < snapshotter.RETRY_MS / 2_000
