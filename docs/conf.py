@@ -41,9 +41,9 @@ python_maximum_signature_line_length = 100
 toc_object_entries_show_parents = "hide"
 #: Members that only the library's own modules call.
 INTERNAL_MEMBERS = {
-    "begin", "calls", "end_by", "end_through", "error_of", "fail", "for_leading", "guard", "is_entered", "is_held",
-    "new_calls", "on_closed", "on_entered", "on_lost", "renew", "renew_at_s", "renew_through", "see_through",
-    "state_after_nack", "visibility", "wait_requests", "workers",
+    "begin", "calls", "conclude", "end_by", "end_through", "error_of", "fail", "for_leading", "guard", "is_entered",
+    "is_held", "new_calls", "on_closed", "on_entered", "on_lost", "renew", "renew_at_s", "renew_through",
+    "see_through", "state_after_nack", "visibility", "wait_requests", "workers",
 }  # fmt: skip
 
 html_theme = "furo"

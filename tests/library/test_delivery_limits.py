@@ -14,6 +14,7 @@ import mufakat
 import mufakat.sync
 import mufakat.testing
 from mufakat import Backoff, GroupLimits, Hold, queue_admin
+from mufakat.outcomes import Reject
 from mufakat.taskiq import MufakatBroker
 from tests.helpers import eventually
 from tests.library.queue_tools import has_stats, simulated
@@ -89,7 +90,7 @@ def test_sync_client_uses_limits_and_holds_in_a_new_test_cluster():
 @pytest.mark.parametrize(("scope", "at_once"), [("group", {"b1", "b2"}), ("queue", set())])
 @pytest.mark.parametrize("max_attempts", [1, 2])
 @simulated
-async def test_hold_stops_its_scope_and_uses_an_attempt(cluster, mk, scope, at_once, max_attempts):
+async def test_hold_stops_its_scope_and_uses_no_attempt(cluster, mk, scope, at_once, max_attempts):
     queue, started = mk.queue("q"), []
     await queue.configure(group_concurrency=0)
     for name in ("a1", "a2", "b1", "b2"):
@@ -106,8 +107,8 @@ async def test_hold_stops_its_scope_and_uses_an_attempt(cluster, mk, scope, at_o
         assert at_once == set(started[1:])
         await asyncio.sleep(1)
 
-    assert ["a1"] * max_attempts + ["a2", "b1", "b2"] == sorted(started)
-    assert [True] * (max_attempts == 1) == ["must wait for 5 s" in each.reason for each in await queue.dead.list()]
+    assert ["a1", "a1", "a2", "b1", "b2"] == sorted(started)
+    assert [] == await queue.dead.list()
 
 
 @pytest.mark.long
@@ -129,13 +130,13 @@ async def test_hold_in_a_task_group_takes_effect(cluster, mk):
 
 @pytest.mark.long
 @simulated
-async def test_last_attempt_becomes_a_dead_letter_although_its_hold_is_rejected(cluster, mk, caplog):
-    queue = mk.queue("q", retry=Backoff(max_attempts=1))
+async def test_rejected_message_becomes_a_dead_letter_although_its_hold_is_refused(cluster, mk, caplog):
+    queue = mk.queue("q")
     await queue.send(1)
 
-    with pytest.raises(Hold):
+    with pytest.raises(ExceptionGroup):
         async with await queue.take():
-            raise Hold(1, "group")
+            raise ExceptionGroup("both", [Hold(1, "group"), Reject("gone")])
 
     assert 1 == (await queue.stats())["dead"]
     assert "The message is a dead letter, but nothing else waits." in caplog.text
@@ -188,7 +189,7 @@ async def test_rejected_hold_is_reported_and_requeues_the_message(is_in_backgrou
             with pytest.raises(mufakat.Refused, match=r"no message group.*was requeued"):
                 await message.nack(7, hold="queue")
 
-        assert {"msg_id": "1", "receipt": "1", "delay": 7} == node.asked[-1].body
+        assert {"msg_id": "1", "receipt": "1", "delay": 7, "unseen": True, "snooze": True} == node.asked[-1].body
 
 
 # Start times

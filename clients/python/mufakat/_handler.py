@@ -15,9 +15,11 @@ from typing import Any, Protocol
 import msgspec
 
 from ._annotations import NOT_RUN
+from ._arguments import seconds
 from ._connection.calls import Calls
 from ._source import Source
 from ._threads import Threads
+from ._time_limit import TimeLimit
 from ._values import as_type
 from .backoff import Backoff
 
@@ -47,6 +49,11 @@ class Handler:
     is_inferred: bool
     retry: Backoff | None
     concurrency: int
+    timeout: float | None = None
+
+    def __post_init__(self) -> None:
+        if self.timeout is not None:
+            seconds(self.timeout, "timeout", above=True)
 
     def check_beside(self, other: Handler) -> None:
         """Raises `TypeError` if the two workers would get the same messages, but expect different types."""
@@ -65,19 +72,34 @@ class Handler:
     async def call(self, message: Delivered, threads: Threads, calls: Calls) -> None:
         if self.is_inferred:
             message.payload = self._converted(message.payload)
-        if iscoroutinefunction(self.function):
+        if self.timeout is not None:
+            result = await self._call_within(
+                TimeLimit(float(self.timeout), self.name, message), message, threads, calls
+            )
+        elif iscoroutinefunction(self.function):
             result = await self.function(message.payload)
-        elif isawaitable(result := await self._call_in_thread(message, threads, calls)):
-            # The function is async but has a synchronous decorator, so its coroutine must still be awaited.
-            task = asyncio.current_task()
-            if task is not None and task.cancelling():
-                # `_call_in_thread` ignored a cancellation. Repeat it, so that it stops the coroutine.
-                task.cancel()
+        elif isawaitable(result := await self._call_in_thread(self.function, message, threads, calls)):
+            _repeat_cancellation()
             result = await result
         # An async decorator may have returned the coroutine of its function, which has not run yet.
         while iscoroutine(result):
             result = await result
         _check_has_run(result)
+
+    async def _call_within(self, limit: TimeLimit, message: Delivered, threads: Threads, calls: Calls) -> Any:
+        if iscoroutinefunction(self.function):
+            result = self.function(message.payload)
+        else:
+            with limit.watching(self.function) as function:
+                result = await self._call_in_thread(function, message, threads, calls)
+            if not isawaitable(result):
+                return result
+            _repeat_cancellation()
+        async with limit.cancelling():
+            result = await result
+            while iscoroutine(result):
+                result = await result
+        return result
 
     def _converted(self, payload: Any) -> Any:
         try:
@@ -88,13 +110,15 @@ class Handler:
                 "sender, or pass `type=Any` for plain JSON."
             ) from None
 
-    async def _call_in_thread(self, message: Delivered, threads: Threads, calls: Calls) -> Any:
+    async def _call_in_thread(
+        self, function: Callable[..., Any], message: Delivered, threads: Threads, calls: Calls
+    ) -> Any:
         """Runs the function in a thread and returns its result.
 
         If the calling task is cancelled while the function runs, this method keeps waiting for the thread. That is
         safe, because the task handles only one message and then ends. A second cancellation ends the waiting.
         """
-        submitted = threads.submit(partial(copy_context().run, _call, self.function, message))
+        submitted = threads.submit(partial(copy_context().run, _call, function, message))
         ending = asyncio.wrap_future(submitted)
         try:
             try:
@@ -111,6 +135,14 @@ class Handler:
             ending.cancel()
             raise
         return ending.result()
+
+
+def _repeat_cancellation() -> None:
+    """A thread has returned a coroutine, because the function is async but has a synchronous decorator. If
+    `_call_in_thread` has ignored a cancellation, it must now stop that coroutine."""
+    task = asyncio.current_task()
+    if task is not None and task.cancelling():
+        task.cancel()
 
 
 def _check_has_run(result: Any) -> None:

@@ -17,9 +17,8 @@ class Hold(Exception):
 
         raise mufakat.Hold(30, "group")
 
-    No worker then gets a message of this message group or queue for that time. The attempt has failed, and the
-    message is retried when the hold ends. If the message has no group, or a node is too old, only this message
-    waits, and a warning is logged.
+    No worker then gets a message of this message group or queue for that time. The message is delivered again
+    after the hold, and uses no attempt. If it has no group, only this message waits, and a warning is logged.
 
     Args:
         seconds: the duration of the hold. A longer hold that already exists remains.
@@ -33,13 +32,6 @@ class Hold(Exception):
 
     def __str__(self) -> str:
         return f"the {self.scope} must wait for {self.seconds:g} s"
-
-
-def hold_in(error: BaseException) -> Hold | None:
-    """Returns the error if it is a `Hold`, or the longest `Hold` in the errors of an `asyncio.TaskGroup`."""
-    if isinstance(error, ExceptionGroup):
-        return max(filter(None, map(hold_in, error.exceptions)), key=lambda each: each.seconds, default=None)
-    return error if isinstance(error, Hold) else None
 
 
 def hold_seconds(value: float, name: str) -> float:

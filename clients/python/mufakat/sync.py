@@ -31,8 +31,8 @@ from ._sync.queues import Message as Message
 from ._sync.queues import Queue as Queue
 from ._sync.queues import Queues as Queues
 from ._threads import Portal
+from ._working.job_runner import current_message as current_message
 from ._working.run import DRAIN_SECONDS, Run
-from ._working.run import current_message as current_message
 from ._working.sigterm import listening
 from .backoff import Backoff
 from .caches import Change as Change
@@ -43,6 +43,9 @@ from .holds import Hold as Hold
 from .locks import LockHolder as LockHolder
 from .messages import RETRY
 from .messages import Draft as Draft
+from .outcomes import Outcome as Outcome
+from .outcomes import Reject as Reject
+from .outcomes import Snooze as Snooze
 from .queue_admin import DeadLetter as DeadLetter
 from .queue_admin import GroupLimits as GroupLimits
 from .queues import Dedup as Dedup

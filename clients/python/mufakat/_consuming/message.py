@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
@@ -13,10 +15,12 @@ from .._arguments import seconds, several, text
 from .._client_base import ClientBase
 from .._connection.calls import Calls
 from .._isolation import Isolation
-from .._tasks import Body, is_failure
+from .._tasks import Body
 from ..backoff import Backoff
 from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
-from ..holds import Hold, Scope, hold_in, hold_seconds, scope_of
+from ..holds import Scope, hold_seconds, scope_of
+from ..outcomes import SUCCEEDED, Kind, Outcome, outcome_of, without_surrogates
+from ..outcomes import reason_of as reason_of
 
 #: Leaving a `with` block waits at most this long for the ack or nack. A slower request continues in the background.
 END_SECONDS = 2.0
@@ -25,6 +29,8 @@ VISIBILITY_SECONDS = 30.0
 #: The default of `retry`, which leaves the backoff to the queue. Its own delays apply only in a cluster whose queues
 #: have no default backoff, because failed messages would return at once there.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
+#: A node of 0.4.0 would put a message without a delay in front of the other ready ones.
+SNOOZE_SECONDS_MIN = 0.001
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
 #: The start of a shortened traceback gets this many characters, even if the exception has a long message.
@@ -56,6 +62,8 @@ class Settling:
     """An ack, nack or reject, and its progress."""
 
     operation: str
+    #: The fields of the request, except those that name the delivery.
+    fields: Mapping[str, Any]
     #: The follow-up messages of an ack.
     then: object
     #: True if the cluster has answered that the request had no effect.
@@ -86,7 +94,7 @@ class Receiver(Protocol):
 
 class Message(Generic[Payload]):
     """A delivered message. `async with` acknowledges it when the body succeeds. If the body raises, the message is
-    redelivered later and the error propagates.
+    redelivered later, or treated as a `Reject`, `Snooze` or `Hold` asks. Each exception propagates.
 
     Attributes:
         id: the message id, which is the same in each delivery.
@@ -94,6 +102,8 @@ class Message(Generic[Payload]):
         delivery: the number of deliveries, including this one.
         queue: the name of its queue.
         headers: the headers that were sent with the payload.
+        group: its message group, or None. Like `sent_at`, it is None while a node of the cluster runs 0.4.0.
+        outcome: how its job has ended, for a middleware. None until then.
     """
 
     def __init__(self, consumer: Receiver, told: Mapping[str, Any], payload: Payload) -> None:
@@ -102,6 +112,10 @@ class Message(Generic[Payload]):
         self.delivery: int = int(told["delivery"])
         self.queue: str = str(told["queue"])
         self.headers: Mapping[str, Any] = told.get("headers", {})
+        self.group: str | None = told.get("group")
+        # An age does not depend on the node's clock.
+        self._sent_s: float | None = time.time() - told["age_s"] if "age_s" in told else None
+        self._is_last_delivery = "last_attempt" in told
         self._receipt = str(told["receipt"])
         #: The fields that name this delivery in a request.
         self._named = {"msg_id": self.id, "receipt": self._receipt}
@@ -134,6 +148,7 @@ class Message(Generic[Payload]):
         #: The latest request to settle the message.
         self._settling: Settling | None = None
         self._body: Body | None = None
+        self.outcome: Outcome | None = None
         #: True once the program has entered a `with` block that will settle the message.
         self.is_entered: bool = False
 
@@ -149,6 +164,17 @@ class Message(Generic[Payload]):
     def lost(self) -> bool:
         """True if the message was cancelled, or was requeued so that another consumer may have it."""
         return self._lost
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """True if a failure now makes a dead letter, because of `max_attempts` or the queue's `max_deliveries`."""
+        retry = self._consumer.retry
+        return self._is_last_delivery or (retry is not None and retry.is_last(self.delivery))
+
+    @property
+    def sent_at(self) -> datetime | None:
+        """The time of the send, in UTC and by this host's clock. The time in transit makes it slightly late."""
+        return None if self._sent_s is None else datetime.fromtimestamp(self._sent_s, UTC)
 
     async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
         """Acknowledges the message. Returns False if it is `lost`, or was already requeued for redelivery.
@@ -172,13 +198,14 @@ class Message(Generic[Payload]):
             delay: by default, the queue's backoff. With 0, the message waits only if the queue has a `retry_delay`.
             reason: stored for operators.
             hold: `group` or `queue`. No message of this message's group or queue is delivered during the `delay`.
+                Like `Hold`, this uses no attempt.
 
         Raises:
             Refused: the message has no group to hold. It was still requeued with its `delay`.
         """
         fields: dict[str, Any] = {}
         if hold is not None:
-            fields = {"hold": scope_of(hold, "hold"), "delay": hold_seconds(delay or 0.0, "delay")}
+            fields = {"hold": scope_of(hold, "hold"), "delay": hold_seconds(delay or 0.0, "delay"), "unseen": True}
         elif delay is not None:
             fields = {"delay": seconds(delay, "delay")}
         return await self._end("queue.nack", {**fields, **_reason_field(reason)})
@@ -216,24 +243,52 @@ class Message(Generic[Payload]):
         # If the message was lost, its `with` block was cancelled. Returning True hides that cancellation.
         return is_stopped
 
-    async def end_by(self, error: BaseException | None) -> None:
-        """Settles the message according to the error that ended its handler. None means success."""
-        end: Coroutine[Any, Any, object]
-        if error is None:
-            # A plain ack would lose the follow-up messages that the handler could not send.
-            obstacle = self._settling and self._settling.obstacle
-            self.has_succeeded = not obstacle
-            end = self.fail(obstacle) if obstacle else self.ack()
-        elif hold := hold_in(error):
-            end = self._hold(hold)
-        elif self.is_interrupted:
-            end = self.give_back()
-        elif is_failure(error):
-            end = self.fail(reason_of(error))
+    def conclude(self, error: BaseException | None) -> Outcome:
+        """Decides the outcome of the job from the error that has ended it. None means that it has returned."""
+        settling = self._settling
+        if self._lost:
+            self.outcome = Outcome("lost", error)
+        elif error is not None:
+            self.outcome = outcome_of(error, is_interrupted=self.is_interrupted)
+        elif settling is not None and settling.obstacle:
+            # A plain ack would lose the follow-up messages that the job could not send.
+            self.outcome = Outcome("failed", reason=settling.obstacle)
+        elif settling is not None and self._has_ended:
+            self.outcome = _outcome_of_request(settling)
         else:
-            # A shutdown is not a failure, so other consumers may get the message without a delay.
-            end = self.nack(0)
+            self.outcome, self.has_succeeded = SUCCEEDED, True
+        return self.outcome
+
+    async def end_by(self, error: BaseException | None) -> None:
+        """Settles the message according to the end of its job; see `conclude`."""
+        outcome = self.outcome or self.conclude(error)
+        end = self.ack() if outcome is SUCCEEDED else self._carry_out(outcome)
         await self._consumer.client.see_through(end, END_SECONDS)
+
+    async def _carry_out(self, outcome: Outcome) -> bool:
+        try:
+            match outcome.kind:
+                case "failed":
+                    return await self.fail(outcome.reason or "")
+                case "rejected":
+                    hold = {"hold": outcome.hold, "delay": outcome.seconds} if outcome.hold else {}
+                    return await self._end("queue.reject", {**hold, **_reason_field(outcome.reason)})
+                case "held":
+                    return await self.nack(outcome.seconds, reason=outcome.reason, hold=outcome.hold)
+                case "snoozed":
+                    delay = max(outcome.seconds, SNOOZE_SECONDS_MIN)
+                    return await self._end("queue.nack", {"snooze": True, "unseen": True, "delay": delay})
+                case "interrupted":
+                    return await self.give_back()
+                case _:
+                    # A stop is not a failure, so other consumers may get the message without a delay. For a lost
+                    # message, this only frees its place.
+                    return await self.nack(0)
+        except Refused as error:
+            if outcome.hold is None:
+                raise
+            logger.warning("%r cannot hold its %s: %s", self, outcome.hold, error)
+            return False
 
     async def fail(self, reason: str) -> bool:
         """Ends a failed attempt. The message is retried after a backoff, or becomes a dead letter after the last."""
@@ -244,14 +299,6 @@ class Message(Generic[Payload]):
             return await self.reject(reason=reason)
         self.retry_delay = retry.delay(self.delivery)
         return await self.nack(self.retry_delay, reason=reason)
-
-    async def _hold(self, hold: Hold) -> None:
-        retry = self._consumer.retry
-        operation = "queue.reject" if retry is not None and retry.is_last(self.delivery) else "queue.nack"
-        try:
-            await self._end(operation, {"hold": hold.scope, "delay": hold.seconds, **_reason_field(reason_of(hold))})
-        except Refused as error:
-            logger.warning("%r cannot hold its %s: %s", self, hold.scope, error)
 
     def __del__(self) -> None:
         if self.is_held:
@@ -285,7 +332,7 @@ class Message(Generic[Payload]):
             if self._is_cancelled:
                 self._discard()
             return False
-        settling = self._settling = Settling(operation, then)
+        settling = self._settling = Settling(operation, more, then)
         # The message stays unsettled if its follow-up messages are rejected, so hold it until the response arrives.
         # A `hold` must also take effect first. Otherwise the new credit would fetch a message that it should stop.
         if not then and "hold" not in more:
@@ -391,17 +438,18 @@ class Message(Generic[Payload]):
                 self._body.stop()
 
 
-def reason_of(error: BaseException) -> str:
-    return _without_surrogates(f"{type(error).__name__}: {error}")
-
-
-def _without_surrogates(reason: str) -> str:
-    """Surrogates are not valid UTF-8. A file name in an error may contain them."""
-    return reason.encode("utf-8", "replace").decode()
+def _outcome_of_request(settling: Settling) -> Outcome:
+    """Returns the outcome of a job that has settled its message itself, and has then returned."""
+    if settling.operation == "queue.ack":
+        return SUCCEEDED
+    fields = settling.fields
+    requeued: Kind = "held" if "hold" in fields else "snoozed" if "unseen" in fields else "failed"
+    kind = requeued if settling.operation == "queue.nack" else "rejected"
+    return Outcome(kind, None, fields.get("reason"), fields.get("delay", 0.0), fields.get("hold"))
 
 
 def _reason_field(reason: str | None) -> dict[str, str]:
-    return {} if reason is None else {"reason": _shortened(_without_surrogates(text(reason, "reason")))}
+    return {} if reason is None else {"reason": _shortened(without_surrogates(text(reason, "reason")))}
 
 
 def _shortened(reason: str) -> str:
@@ -415,16 +463,23 @@ def _shortened(reason: str) -> str:
 
 
 async def _settle(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """If the cluster rejects a `hold`, the message is still in flight. So this settles it before it raises."""
+    """If the cluster rejects a `snooze` or a `hold`, the message is still in flight. So this settles it without."""
     try:
         return await ask(operation, body)
     except Refused as error:
-        if "hold" not in body or error.reason != "bad_request":
+        if error.reason != "bad_request" or not body.keys() & {"snooze", "hold"}:
             raise
+        if "snooze" in body:
+            # A node of 0.4.0 does not know the field. With `unseen` and the delay, it uses no attempt either.
+            return await ask(operation, _without(body, "snooze"))
         is_nack = operation == "queue.nack"
-        omitted = ("hold",) if is_nack else ("hold", "delay")
-        answer = await ask(operation, {name: body[name] for name in body if name not in omitted})
+        rest = _without(body, "hold") if is_nack else _without(body, "hold", "delay")
+        answer = await _settle(ask, operation, {**rest, "snooze": True} if is_nack else rest)
         if not answer.get("ok"):
             return answer
         outcome = "was requeued with its delay" if is_nack else "is a dead letter"
         raise Refused(f"{error} The message {outcome}, but nothing else waits.", reason=error.reason) from None
+
+
+def _without(body: Mapping[str, Any], *names: str) -> dict[str, Any]:
+    return {name: value for name, value in body.items() if name not in names}

@@ -36,6 +36,7 @@ class Message(Generic[Payload]):
         self.is_suspect: bool = message.is_suspect
         self.queue: str = message.queue
         self.headers: Mapping[str, Any] = message.headers
+        self.group: str | None = message.group
         self._portal = portal
         self._message = message
         self._process = os.getpid()
@@ -52,6 +53,16 @@ class Message(Generic[Payload]):
     def lost(self) -> bool:
         """True if the message was cancelled or requeued. After a requeue, another consumer may have it."""
         return self._message.lost
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """True if a failure now makes the message a dead letter."""
+        return self._message.is_last_attempt
+
+    @property
+    def sent_at(self) -> datetime | None:
+        """The time of the send, in UTC; see `mufakat.Message.sent_at`."""
+        return self._message.sent_at
 
     def ack(self, *, then: Iterable[Draft] = ()) -> bool:
         """Acknowledges the message, and sends the messages in `then` atomically; see `mufakat.Message.ack`."""

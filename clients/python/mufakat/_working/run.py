@@ -14,18 +14,17 @@ import logging
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
-from contextvars import ContextVar
 from typing import Any
 
 from .._arguments import seconds
 from .._client_base import ClientBase
 from .._handler import Handler
-from .._tasks import is_failure
 from .._threads import Threads
 from ..errors import MufakatError
-from ..holds import Hold
-from ..messages import END_SECONDS, Consumer, Message
+from ..messages import Consumer
 from . import sigterm
+from .job_runner import JobRunner
+from .job_runner import current_message as current_message
 from .jobs import Jobs
 from .loop_watch import LoopWatch
 
@@ -38,20 +37,6 @@ CLEANUP_SECONDS = 1.0
 REQUEUE_SECONDS = 1.0
 
 logger: logging.Logger = logging.getLogger("mufakat")
-
-_current: ContextVar[Message[Any]] = ContextVar("mufakat_message")
-
-
-def current_message() -> Message[Any]:
-    """Returns the message that the calling worker function handles, for its `id`, `delivery` or `headers`.
-
-    Raises:
-        RuntimeError: no worker has called this code.
-    """
-    message = _current.get(None)
-    if message is None:
-        raise RuntimeError("`current_message` works only while a worker calls its function.")
-    return message
 
 
 class Run:
@@ -68,6 +53,7 @@ class Run:
         self._handlers = tuple(handlers)
         self._loop = asyncio.get_running_loop()
         self._watch = LoopWatch(client)
+        self._runner = JobRunner(client, self._watch, self._on_exit)
         self._stopping = asyncio.Event()
         #: The time at which a stop was requested. No job starts afterwards.
         self._stopped_s: float | None = None
@@ -83,7 +69,12 @@ class Run:
         time.sleep(self._drain_s + CLEANUP_SECONDS)
         self._watch.settle_all(REQUEUE_SECONDS)
 
+    def _on_exit(self, error: SystemExit) -> None:
+        self._exit = self._exit or error
+        self._stop()
+
     def _stop(self) -> None:
+        self._runner.is_stopping = True
         if self._stopped_s is None:
             self._stopped_s = time.monotonic()
         # RuntimeError means that the event loop is closed.
@@ -109,7 +100,7 @@ class Run:
                         task.cancel()
                     await self._drain(jobs)
         except ExceptionGroup as errors:
-            # `_attempt` catches the errors of the worker function, so this error comes from `_receive`.
+            # `JobRunner` catches the errors of the worker function, so this error comes from `_receive`.
             raise errors.exceptions[0] from None
         if self._is_terminated:
             await self._end_process()
@@ -131,7 +122,7 @@ class Run:
         await asyncio.Event().wait()
 
     async def _warn_of_lower_limit(self, handler: Handler) -> None:
-        # A set would need a request for each queue. `_attempt` still reports each message that reaches the limit.
+        # A set would need a request for each queue. `JobRunner` still reports each message at the limit.
         if handler.retry is None or handler.retry.max_attempts is None or not handler.source.is_single:
             return
         # `_receive` reports an unreachable cluster or a missing permission.
@@ -153,41 +144,4 @@ class Run:
             while True:
                 message = await consumer.next(Any if handler.is_inferred else handler.type)
                 self._watch.keep(message)
-                jobs.start(message, self._work(handler, message, threads), handler.name)
-
-    async def _work(self, handler: Handler, message: Message[Any], threads: Threads) -> None:
-        isolation = self._client.isolation
-        is_last = handler.retry is not None and handler.retry.is_last(message.delivery)
-        try:
-            async with message:
-                marks = is_last and (message.is_suspect or isolation.is_alone(message))
-                try:
-                    await isolation.last_attempt.before_start(message, marks=marks)
-                    await self._watch.before_start(message)
-                except asyncio.CancelledError:
-                    message.is_interrupted = True
-                    raise
-                if self._stopped_s is not None:
-                    await self._client.see_through(message.give_back(), END_SECONDS)
-                elif not message.lost:
-                    await self._attempt(handler, message, threads, is_last=is_last)
-        finally:
-            isolation.last_attempt.after_end(message)
-
-    async def _attempt(self, handler: Handler, message: Message[Any], threads: Threads, *, is_last: bool) -> None:
-        _current.set(message)
-        try:
-            await handler.call(message, threads, self._client.calls)
-        except BaseException as error:
-            if not is_failure(error):
-                raise
-            if isinstance(error, SystemExit):
-                self._exit = self._exit or error
-                self._stop()
-            if isinstance(error, Hold):
-                logger.info("%s holds on %r: %s", handler.name, message, error)
-            else:
-                logger.exception("%s failed on %r%s", handler.name, message, " for the last time" * is_last)
-            await message.end_by(error)
-            if message.state_after_nack == "dead":
-                logger.warning("%r has reached the queue's `max_deliveries`, and is now a dead letter", message)
+                jobs.start(message, self._runner.work(handler, message, threads), handler.name)

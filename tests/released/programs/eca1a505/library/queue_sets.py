@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import aclosing, suppress
-from operator import itemgetter
 
 import mufakat
 from mufakat import Backoff, GroupLimits, Hold, Queues, current_message
@@ -88,7 +87,7 @@ async def holds_in_a_worker(mk: mufakat.Client, ask: Asking, told: Told) -> None
     for scope in ("group", "queue"):
         queue = mk.queue(f"api:{scope}")
         await queue.send_many([scope] * 2, group="acme")
-        await ask.wait(f"/queue/stats?queue={queue.name}", itemgetter("dead"))
+        await ask.wait(f"/queue/stats?queue={queue.name}", lambda stats: stats["dead"] or stats["delayed"])
         stats = await queue.stats()
         told(f"a held {scope}", [stats["ready"], stats["dead"], stats["limited_by"]])
     running.cancel()

@@ -1,0 +1,95 @@
+"""Runs the job of one message: the checks before it, the call of the function, and the report of its end."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any
+
+from .._client_base import ClientBase
+from .._handler import Handler
+from .._tasks import is_failure
+from .._threads import Threads
+from ..holds import Hold
+from ..messages import END_SECONDS, Message
+from ..outcomes import Reject, Snooze, outcome_of
+from .loop_watch import LoopWatch
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+_current: ContextVar[Message[Any]] = ContextVar("mufakat_message")
+
+
+def current_message() -> Message[Any]:
+    """Returns the message that the calling worker function handles, for its `id`, `group` or `is_last_attempt`.
+
+    Raises:
+        RuntimeError: no worker has called this code.
+    """
+    message = _current.get(None)
+    if message is None:
+        raise RuntimeError("`current_message` works only while a worker calls its function.")
+    return message
+
+
+class JobRunner:
+    """Runs the jobs of one call of `run`. `on_exit` is called if a job fails with `sys.exit`."""
+
+    def __init__(self, client: ClientBase, watch: LoopWatch, on_exit: Callable[[SystemExit], None]) -> None:
+        self._client = client
+        self._watch = watch
+        self._on_exit = on_exit
+        #: Any thread may set this. No function is called afterwards.
+        self.is_stopping: bool = False
+
+    async def work(self, handler: Handler, message: Message[Any], threads: Threads) -> None:
+        isolation = self._client.isolation
+        is_last = handler.retry is not None and handler.retry.is_last(message.delivery)
+        try:
+            async with message:
+                marks = is_last and (message.is_suspect or isolation.is_alone(message))
+                try:
+                    await isolation.last_attempt.before_start(message, marks=marks)
+                    await self._watch.before_start(message)
+                except asyncio.CancelledError:
+                    message.is_interrupted = True
+                    raise
+                if self.is_stopping:
+                    await self._client.see_through(message.give_back(), END_SECONDS)
+                elif not message.lost:
+                    await self._attempt(handler, message, threads)
+        finally:
+            isolation.last_attempt.after_end(message)
+
+    async def _attempt(self, handler: Handler, message: Message[Any], threads: Threads) -> None:
+        _current.set(message)
+        try:
+            await handler.call(message, threads, self._client.calls)
+        except BaseException as error:
+            if not is_failure(error):
+                raise
+            if isinstance(error, SystemExit):
+                self._on_exit(error)
+            _log_end(handler.name, message, error)
+            await message.end_by(error)
+            if message.state_after_nack == "dead":
+                logger.warning("%r has reached the queue's `max_deliveries`, and is now a dead letter", message)
+
+
+def _log_end(name: str, message: Message[Any], error: BaseException) -> None:
+    """Logs what the function has raised, also if its message is lost or a drain has cancelled it."""
+    asked = outcome_of(error)
+    if asked.kind == "failed":
+        logger.error(
+            "%s failed on %r%s", name, message, " for the last time" * message.is_last_attempt, exc_info=error
+        )
+    elif asked.kind == "snoozed":
+        logger.info("%s snoozes %r for %g s", name, message, asked.seconds)
+    elif isinstance(error, ExceptionGroup) and error.split((Hold, Reject, Snooze))[1]:
+        logger.error("%s failed on %r, which is %s", name, message, asked.kind, exc_info=error)
+    elif asked.kind == "rejected":
+        logger.warning("%s rejects %r: %s", name, message, asked.reason, exc_info=error.__cause__)
+    else:
+        logger.info("%s holds on %r: the %s must wait for %g s", name, message, asked.hold, asked.seconds)
