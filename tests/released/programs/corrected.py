@@ -25,6 +25,12 @@ CORRECTED: dict[str, str] = {
         "A redrive succeeded although it had not requeued the message."
     ),
     "eca1a505.library.basics: a message whose body failed:  was 1, and is 0": _OVERRODE,
+    **{
+        f"eca1a505.library.queue_sets: a held {scope}: [1] was 1, and is 0": (
+            "A hold used an attempt, so a throttled job became a dead letter."
+        )
+        for scope in ("group", "queue")
+    },
     # The public interface
     **{f"eca1a505: .{command}.--limit was": _CUT for command in _LISTS},
     **{
