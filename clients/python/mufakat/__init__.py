@@ -8,7 +8,7 @@
 `mufakat.sync` offers the same API for programs without asyncio.
 """
 
-from ._working.run import current_message
+from ._working.job_runner import current_message
 from .backoff import Backoff
 from .caches import Cache, Change, Versioned
 from .client import Client, connect
@@ -29,6 +29,7 @@ from .holds import Hold
 from .locks import Held, Leadership, Lock, LockHolder
 from .messages import Draft, Message
 from .moves import Move
+from .outcomes import Outcome, Reject, Snooze
 from .queue_admin import DeadLetter, DeadLetters, GroupLimits
 from .queues import Queue, Queues
 from .schedules import Schedule
@@ -56,12 +57,15 @@ __all__ = [
     "Message",
     "Move",
     "MufakatError",
+    "Outcome",
     "OutcomeUnknown",
     "Overloaded",
     "Queue",
     "Queues",
     "Refused",
+    "Reject",
     "Schedule",
+    "Snooze",
     "Unavailable",
     "VersionMismatch",
     "Versioned",
