@@ -10,7 +10,7 @@ import asyncio
 import os
 import socket
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from secrets import token_hex
 from types import TracebackType
@@ -26,6 +26,7 @@ from ._connection.link import OnLost, ParseFloat
 from ._connection.nodes import Nodes
 from ._handler import Handler
 from ._hold_checks import HoldChecker
+from ._hooks import Hooks, middleware_of
 from ._isolation import Isolation
 from ._lock_renewals import Renewer
 from ._owners import Owners
@@ -66,6 +67,7 @@ class ClientBase:
         timeout: float = TIMEOUT_SECONDS,
         name: str | None = None,
         ca: str | os.PathLike[str] | None = None,
+        middleware: Iterable[Hooks] = (),
         parse_float: ParseFloat | None = None,
     ) -> None:
         self._given_name = name
@@ -74,6 +76,7 @@ class ClientBase:
         self._addresses = addresses_of(addresses)
         self._headers = {} if token_of(token) is None else {"Authorization": f"Bearer {token}"}
         self._timeout = seconds(timeout, "timeout", above=True)
+        self.middleware: tuple[Hooks, ...] = middleware_of(middleware)
         self.refused_values: RejectedKeys = RejectedKeys()
         #: The workers that `Client.run` starts.
         self.workers: list[Handler] = []

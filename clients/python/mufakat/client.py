@@ -12,6 +12,7 @@ from .backoff import Backoff
 from .caches import Cache
 from .locks import Lock
 from .messages import RETRY
+from .middleware import Middleware
 from .queues import Queue, Queues
 
 
@@ -140,6 +141,7 @@ def connect(
     timeout: float = TIMEOUT_SECONDS,
     name: str | None = None,
     ca: str | os.PathLike[str] | None = None,
+    middleware: Iterable[Middleware] = (),
 ) -> Client:
     """Returns a client for use in an `async with`.
 
@@ -151,8 +153,9 @@ def connect(
         name: identifies this process as a lock owner or consumer. The default is the host name and process id.
         ca: the path of a CA file for `https://` addresses. The default is the file named by MUFAKAT_TLS_CA, or else
             the system's certificate authorities. Changes of the file apply to new connections.
+        middleware: the `Middleware` objects that wrap each send and each job.
 
     Raises:
         ValueError: an address or the token is invalid, or the CA file has no certificate.
     """
-    return Client(addresses, token=token, timeout=timeout, name=name, ca=ca)
+    return Client(addresses, token=token, timeout=timeout, name=name, ca=ca, middleware=middleware)

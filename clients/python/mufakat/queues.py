@@ -15,6 +15,7 @@ from ._annotations import ANNOTATION, check_runs, payload_type
 from ._arguments import concurrency_of, key_of, seconds, several_payloads, text
 from ._client_base import ClientBase
 from ._handler import Handler
+from ._sending import enqueue
 from ._values import BATCH_MAX, as_stored, batches, check_parts, check_type, checked_batches
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
@@ -224,7 +225,7 @@ class Queue(Receiving, Administering, Scheduling, Moving):
             dedup=dedup,
             headers=headers,
         )
-        return self._sent_id(await self.client.calls.ask("queue.push", draft.body, key=key_of(key)))
+        return self._sent_id(await enqueue(self.client, "queue.push", draft.body, key_of(key)))
 
     def _sent_id(self, answer: Mapping[str, Any]) -> str:
         if "warning" in answer:
@@ -255,7 +256,7 @@ class Queue(Receiving, Administering, Scheduling, Moving):
         stored = map(as_stored, several_payloads(payloads))
         for batch in await checked_batches(stored) if isinstance(payloads, Collection) else batches(stored):
             body = {"queue": self.name, "messages": [{"payload": each, **common} for each in batch]}
-            answer = await self.client.calls.ask("queue.enq_batch", body)
+            answer = await enqueue(self.client, "queue.enq_batch", body, None)
             if "warning" in answer and not ids:
                 logger.warning("queue %r: %s", self.name, answer["warning"])
             ids += map(str, answer["msg_ids"])

@@ -43,6 +43,8 @@ from .holds import Hold as Hold
 from .locks import LockHolder as LockHolder
 from .messages import RETRY
 from .messages import Draft as Draft
+from .middleware import Middleware as Middleware
+from .middleware import Send as Send
 from .outcomes import Outcome as Outcome
 from .outcomes import Reject as Reject
 from .outcomes import Snooze as Snooze
@@ -65,8 +67,11 @@ class Client:
         timeout: float = TIMEOUT_SECONDS,
         name: str | None = None,
         ca: str | os.PathLike[str] | None = None,
+        middleware: Iterable[Middleware] = (),
     ) -> None:
-        self._client = mufakat.Client(addresses, token=token, timeout=timeout, name=name, ca=ca)
+        self._client = mufakat.Client(
+            addresses, token=token, timeout=timeout, name=name, ca=ca, middleware=middleware
+        )
         self._portal = Portal()
 
     @property
@@ -184,6 +189,7 @@ def connect(
     timeout: float = TIMEOUT_SECONDS,
     name: str | None = None,
     ca: str | os.PathLike[str] | None = None,
+    middleware: Iterable[Middleware] = (),
 ) -> Client:
     """Returns a client for use in a `with`; see `mufakat.connect`."""
-    return Client(addresses, token=token, timeout=timeout, name=name, ca=ca)
+    return Client(addresses, token=token, timeout=timeout, name=name, ca=ca, middleware=middleware)

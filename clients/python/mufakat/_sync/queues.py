@@ -12,6 +12,7 @@ import mufakat
 
 from .._annotations import ANNOTATION
 from .._arguments import key_of, several, several_payloads
+from .._hooks import ask_observed
 from .._sweeps import Progress
 from .._threads import Portal
 from ..backoff import Backoff
@@ -21,7 +22,7 @@ from ..moves import Move
 from ..queue_admin import DeadLetter, GroupLimits
 from ..queues import Dedup, Worker
 from ..schedules import Missed, Schedule, ScheduleDedup
-from .calls import BlockingCalls
+from .calls import BlockingCalls, finished
 
 Arguments = ParamSpec("Arguments")
 
@@ -213,7 +214,15 @@ class Queue(Receiving):
             dedup=dedup,
             headers=headers,
         )
-        return self._queue._sent_id(self._calls.ask("queue.push", draft.body, key=key_of(key)))
+        client = self._queue.client
+        key = key_of(key) or client.unbound_calls.new_key()
+        if not client.middleware:
+            return self._queue._sent_id(self._calls.ask("queue.push", draft.body, key=key))
+
+        async def ask(operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
+            return self._calls.ask(operation, body, key=key)
+
+        return self._queue._sent_id(finished(ask_observed(client.middleware, ask, "queue.push", draft.body)))
 
     def send_many(
         self,

@@ -1,0 +1,41 @@
+"""The hook for tracing, metrics and error reports. `_hooks` runs it."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+from ._hooks import Send as Send
+from .messages import Message
+
+
+class Middleware:
+    """Wraps each send and each job of a client. Override one or both methods, and pass an instance to `connect`::
+
+        class Tenant(mufakat.Middleware):
+            @contextmanager
+            def around_send(self, send):
+                send.headers["tenant"] = tenant.get()
+                yield
+
+    The same class serves both clients, and workers with and without `async`. Its methods may run in the client's
+    event loop, so they must not block. They share their context variables with the sender or the job. The first
+    middleware of the list is the outermost.
+
+    A middleware only observes. If it raises an error, that error is logged, and the send or the job continues. It
+    cannot suppress an error either.
+    """
+
+    def around_send(self, send: Send, /) -> AbstractContextManager[object]:
+        """Returns a context manager that encloses one request with its retries, and sees its error.
+
+        The requests are those of `send`, `send_all`, `Message.ack(then=...)` and each batch of `send_many`.
+        """
+        return nullcontext()
+
+    def around_job(self, message: Message[Any], /) -> AbstractContextManager[object]:
+        """Returns a context manager that encloses one call of a worker function, and sees its exception.
+
+        At its exit, `message.outcome` says what happens to the message.
+        """
+        return nullcontext()
