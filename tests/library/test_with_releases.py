@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+import mufakat
+import mufakat.sync
 from tests.helpers import WITHIN_SECONDS
 from tests.released import NEWEST
 from tests.released.checkout import check_out, released_node
@@ -61,3 +63,21 @@ def test_released_library_works_with_new_nodes(node, tmp_path):
 def test_new_library_works_with_released_nodes(tmp_path):
     with released_node(NEWEST, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
         assert not run_program(f"http://127.0.0.1:{node.port}", "key").is_relative_to(tmp_path)
+
+
+def test_snooze_and_hold_use_no_attempt_with_released_nodes(tmp_path):
+    errors = [mufakat.Snooze(0), mufakat.Snooze(0.01), mufakat.Hold(0.01, "queue"), mufakat.Hold(0.01, "group")]
+    with (
+        released_node(NEWEST, tmp_path, start_seconds_max=WITHIN_SECONDS) as node,
+        mufakat.sync.connect(f"http://127.0.0.1:{node.port}") as client,
+    ):
+        queue = client.queue("jobs")
+        queue.configure(max_deliveries=1)
+        queue.send("job")
+
+        for error in (*errors, mufakat.Reject("gone")):
+            with pytest.raises(type(error)), queue.take(wait=WITHIN_SECONDS) as message:
+                assert (1, None, None) == (message.delivery, message.group, message.sent_at)
+                raise error
+
+        assert ["gone"] == [each.reason for each in queue.dead.list()]

@@ -252,7 +252,7 @@ class Message(Generic[Payload]):
             self.outcome = outcome_of(error, is_interrupted=self.is_interrupted)
         elif settling is not None and settling.obstacle:
             # A plain ack would lose the follow-up messages that the job could not send.
-            self.outcome = Outcome("failed", reason=settling.obstacle)
+            self.outcome, self.has_succeeded = Outcome("failed", reason=settling.obstacle), False
         elif settling is not None and self._has_ended:
             self.outcome = _outcome_of_request(settling)
         else:

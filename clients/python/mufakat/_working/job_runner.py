@@ -10,6 +10,7 @@ from typing import Any
 
 from .._client_base import ClientBase
 from .._handler import Handler
+from .._hooks import around_job
 from .._tasks import is_failure
 from .._threads import Threads
 from ..holds import Hold
@@ -66,7 +67,10 @@ class JobRunner:
     async def _attempt(self, handler: Handler, message: Message[Any], threads: Threads) -> None:
         _current.set(message)
         try:
-            await handler.call(message, threads, self._client.calls)
+            if self._client.middleware:
+                await self._call_observed(handler, message, threads)
+            else:
+                await handler.call(message, threads, self._client.calls)
         except BaseException as error:
             if not is_failure(error):
                 raise
@@ -76,6 +80,16 @@ class JobRunner:
             await message.end_by(error)
             if message.state_after_nack == "dead":
                 logger.warning("%r has reached the queue's `max_deliveries`, and is now a dead letter", message)
+
+    async def _call_observed(self, handler: Handler, message: Message[Any], threads: Threads) -> None:
+        """A thread gets a copy of this task's context, with the variables that the middleware has set."""
+        with around_job(self._client.middleware, message):
+            try:
+                await handler.call(message, threads, self._client.calls)
+            except BaseException as error:
+                message.conclude(error)
+                raise
+            message.conclude(None)
 
 
 def _log_end(name: str, message: Message[Any], error: BaseException) -> None:
