@@ -115,11 +115,25 @@ class Receiving:
 
     @overload
     def worker(
-        self, function: None = None, /, *, type: Any = ANNOTATION, retry: Backoff | None = RETRY, concurrency: int = 8
+        self,
+        function: None = None,
+        /,
+        *,
+        type: Any = ANNOTATION,
+        retry: Backoff | None = RETRY,
+        concurrency: int = 8,
+        timeout: float | None = None,
     ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
 
     def worker(
-        self, function: Any = None, /, *, type: Any = ANNOTATION, retry: Backoff | None = RETRY, concurrency: int = 8
+        self,
+        function: Any = None,
+        /,
+        *,
+        type: Any = ANNOTATION,
+        retry: Backoff | None = RETRY,
+        concurrency: int = 8,
+        timeout: float | None = None,
     ) -> Any:
         """Registers a function as a worker::
 
@@ -137,6 +151,8 @@ class Receiving:
             retry: the redelivery delays and the maximum number of attempts. With None, the queue's settings apply.
                 The default is the `retry` of `Client.queue` or `Client.queues`.
             concurrency: the maximum number of concurrent calls.
+            timeout: seconds after which an `async` function is cancelled, and its attempt fails. A thread cannot be
+                stopped, so its stack is logged, and its own outcome counts.
 
         Raises:
             TypeError: the function is a generator function, no payload can have its type, or another worker of this
@@ -147,7 +163,7 @@ class Receiving:
 
         def make(function: Callable[Arguments, Any]) -> Worker[Arguments]:
             assert isinstance(self, Queue | Queues), "`Receiving` has no other subclass"
-            worker = Worker(self, function, type, retry, concurrency)
+            worker = Worker(self, function, type, retry, concurrency, timeout)
             for other in self.client.workers:
                 worker._handler.check_beside(other)
             self.client.workers.append(worker._handler)
@@ -363,6 +379,7 @@ class Worker(Generic[Arguments]):
         type: Any,
         retry: Backoff | None,
         concurrency: int,
+        timeout: float | None = None,
     ) -> None:
         #: The `Queue` or `Queues` that has created this worker.
         self.queue: Queue | Queues = queue
@@ -378,7 +395,7 @@ class Worker(Generic[Arguments]):
             check_type(type)
         is_inferred = is_annotated and type is not Any
         self._handler: Handler = Handler(
-            self.__name__, function, queue._source, queue._visibility, type, is_inferred, retry, concurrency
+            self.__name__, function, queue._source, queue._visibility, type, is_inferred, retry, concurrency, timeout
         )
 
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any:

@@ -280,3 +280,9 @@ def test_other_pairs_of_workers_are_accepted(client, first, second, kind):
     source(client, second).worker(type=kind)(print)
 
     assert 2 == len(getattr(client, "_client", client).workers)
+
+
+def test_a_timeout_reaches_the_worker_and_must_be_positive(client):
+    assert 2 == client.queue("q").worker(timeout=2)(print)._handler.timeout
+    with pytest.raises(ValueError, match="`timeout` is 0"):
+        client.queue("q").worker(timeout=0)(print)

@@ -163,14 +163,28 @@ class Receiving:
 
     @overload
     def worker(
-        self, function: None = None, /, *, type: Any = ANNOTATION, retry: Backoff | None = RETRY, concurrency: int = 8
+        self,
+        function: None = None,
+        /,
+        *,
+        type: Any = ANNOTATION,
+        retry: Backoff | None = RETRY,
+        concurrency: int = 8,
+        timeout: float | None = None,
     ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
 
     def worker(
-        self, function: Any = None, /, *, type: Any = ANNOTATION, retry: Backoff | None = RETRY, concurrency: int = 8
+        self,
+        function: Any = None,
+        /,
+        *,
+        type: Any = ANNOTATION,
+        retry: Backoff | None = RETRY,
+        concurrency: int = 8,
+        timeout: float | None = None,
     ) -> Any:
         """Registers a function as a worker. `Client.run` calls it for each message."""
-        make = self._receiving.worker(type=type, retry=retry, concurrency=concurrency)
+        make = self._receiving.worker(type=type, retry=retry, concurrency=concurrency, timeout=timeout)
         return make if function is None else make(function)
 
 
