@@ -118,23 +118,17 @@ class Handler:
         If the calling task is cancelled while the function runs, this method keeps waiting for the thread. That is
         safe, because the task handles only one message and then ends. A second cancellation ends the waiting.
         """
-        submitted = threads.submit(partial(copy_context().run, _call, function, message))
-        ending = asyncio.wrap_future(submitted)
+        call = threads.call(partial(copy_context().run, _call, function, message))
         try:
-            try:
-                await asyncio.wait({ending})
-            except asyncio.CancelledError:
-                # Do not wait if the function has not started, or if the client is closed and cannot send an ack.
-                if submitted.cancel() or calls.nodes.is_closed:
-                    raise
-                done, _ = await asyncio.wait({ending}, timeout=WAIT_NOTICE_SECONDS)
-                if not done:
-                    logger.warning("%s is stopping, and waits for its thread to finish", self.name)
-                    await asyncio.wait({ending})
+            await call.wait()
         except asyncio.CancelledError:
-            ending.cancel()
-            raise
-        return ending.result()
+            # Do not wait if the function has not started, or if the client is closed and cannot send an ack.
+            if call.withdraw() or calls.nodes.is_closed:
+                raise
+            if not await call.wait(WAIT_NOTICE_SECONDS):
+                logger.warning("%s is stopping, and waits for its thread to finish", self.name)
+                await call.wait()
+        return call.result()
 
 
 def _repeat_cancellation() -> None:
@@ -152,7 +146,7 @@ def _check_has_run(result: Any) -> None:
 
 
 def _call(function: Callable[..., Any], message: Delivered) -> Any:
-    """Calls the function, and converts `StopIteration` to `RuntimeError` because a future cannot carry it."""
+    """Calls the function, and converts `StopIteration` to `RuntimeError` because a coroutine cannot raise it."""
     try:
         result = function(message.payload)
     except StopIteration as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import queue
 import sys
@@ -24,10 +25,10 @@ from heapq import heappop, heappush
 from math import inf
 from threading import Thread
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 from weakref import WeakSet
 
-from ._system_threads import Hub, check_no_eventlet, fulfil, has_greenlets, original, shared_future, start_thread
+from ._system_threads import Hub, check_no_eventlet, has_greenlets, original, start_thread
 from .errors import Unavailable
 
 Result = TypeVar("Result")
@@ -49,11 +50,80 @@ IDLE_SECONDS = 10.0
 #: The number of ended threads whose thread-local objects may wait for the garbage collector; see `_Leftovers`.
 UNCOLLECTED_THREADS_MAX = 16
 
-_Work = tuple[Future[Any], Callable[[], Any]]
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+class Call(Generic[Result]):
+    """One call of a function in a thread. One task at a time may wait for it."""
+
+    __slots__ = ("_error", "_has_ended", "_pending", "_result", "_waiter")
+
+    _result: Result
+
+    def __init__(self, function: Callable[[], Result]) -> None:
+        #: `run` and `withdraw` both try to pop the function, which is atomic.
+        self._pending = [function]
+        self._error: BaseException | None = None
+        self._has_ended = False
+        self._waiter: asyncio.Future[None] | None = None
+
+    async def wait(self, seconds: float | None = None) -> bool:
+        """Returns True when the function has ended, or False after `seconds`. A cancellation ends only the wait."""
+        if not self._has_ended:
+            loop = asyncio.get_running_loop()
+            self._waiter = waiter = loop.create_future()
+            timer = None if seconds is None else loop.call_later(seconds, _settle, waiter, None)
+            try:
+                await waiter
+            finally:
+                if timer is not None:
+                    timer.cancel()
+        return self._has_ended
+
+    def result(self) -> Result:
+        """Returns the result of the ended function, or raises its error."""
+        assert self._has_ended, "`wait` has returned True"
+        if self._error is None:
+            return self._result
+        try:
+            raise self._error
+        finally:
+            # The traceback references this object, and a cycle would keep the function's variables alive.
+            self._error = None
+
+    def withdraw(self) -> bool:
+        """Returns True if the function has not started. It then never runs."""
+        return self._take() is not None
+
+    def _take(self) -> Callable[[], Result] | None:
+        try:
+            return self._pending.pop()
+        except IndexError:
+            return None
+
+    def run(self, on_ended: Callable[[Call[Any]], None]) -> None:
+        """Runs in the thread."""
+        if (function := self._take()) is None:
+            return
+        try:
+            self._result = function()
+        except BaseException as error:
+            self._error = error
+        on_ended(self)
+
+    def finish(self) -> None:
+        """Runs in the event loop, after `run`."""
+        self._has_ended = True
+        if self._waiter is not None:
+            _settle(self._waiter, None)
 
 
 class Threads:
-    """A pool of up to `count_max` daemon threads. A new thread starts when work arrives and all others are busy.
+    """A pool of up to `count_max` daemon threads, for one event loop.
+
+    A switch between threads costs more than a short job. So the threads share one backlog, and only one of them is
+    woken at a time. A thread that takes work, and leaves more behind, first wakes the next thread. Work therefore
+    waits for a slow function only if all `count_max` threads are busy.
 
     A function may keep a database connection in a thread-local variable. So threads are reused, and serve only one
     pool. An idle thread ends, except in a pool of one thread. Its function may rely on always having the same
@@ -63,31 +133,41 @@ class Threads:
     def __init__(self, count_max: int, name: str) -> None:
         self._count_max = count_max
         self._name = name
+        self._process = os.getpid()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        #: The calls whose end the event loop has not seen yet.
+        self._ended: deque[Call[Any]] = deque()
+        #: True while the event loop has a wake-up for `_ended` before it.
+        self._is_loop_woken = False
         #: Guards the following fields.
         self._lock = RLock()
         self._count = 0
         #: A heap with the numbers of ended threads. Reusing them keeps the set of thread names small.
         self._free_numbers: list[int] = []
-        #: The inboxes of the idle threads. The last one gets the next work, so that the spare threads can end.
-        self._idle: dict[SimpleQueue[_Work | None], None] = {}
-        #: Work that arrived while `count_max` threads were busy.
-        self._backlog: deque[_Work] = deque()
+        #: The inboxes of the idle threads. The last one is woken next, so that the spare threads can end.
+        self._idle: dict[SimpleQueue[None], None] = {}
+        self._backlog: deque[Callable[[], object]] = deque()
+        #: The inbox of the thread that was woken or started, and has not looked at the backlog yet.
+        self._woken: SimpleQueue[None] | None = None
         self._is_closed = False
 
-    def submit(self, function: Callable[[], Result]) -> Future[Result]:
-        future: Future[Result] = shared_future()
+    def call(self, function: Callable[[], Result]) -> Call[Result]:
+        """Runs the function in a thread. Raises `RuntimeError` if the system refuses to start that thread."""
+        self._loop = self._loop or asyncio.get_running_loop()
+        call = Call(function)
+        self.submit(partial(call.run, self._on_ended))
+        return call
+
+    def submit(self, work: Callable[[], object]) -> None:
+        """Runs `work`, which must not raise. A simulation replaces this method."""
         if (hub := _HUB.get()) is not None:
             # The function may use the program's sockets, which work only in the thread of their hub.
-            hub.spawn(fulfil, future, function)
-            return future
+            hub.spawn(work)
+            return
         with self._lock:
-            if self._idle:
-                self._idle.popitem()[0].put((future, function))
-            elif self._count < self._count_max:
-                self._start_thread((future, function))
-            else:
-                self._backlog.append((future, function))
-        return future
+            if self._woken is None:
+                self._wake_one()
+            self._backlog.append(work)
 
     def close(self) -> None:
         """Makes the threads exit after they have finished the submitted work."""
@@ -96,43 +176,81 @@ class Threads:
             while self._idle:
                 self._idle.popitem()[0].put(None)
 
-    def _start_thread(self, work: _Work) -> None:
-        inbox: SimpleQueue[_Work | None] = SimpleQueue()
-        inbox.put(work)
-        number = self._free_numbers[0] if self._free_numbers else self._count + 1
-        # Count the thread afterwards, because the system may refuse to start it.
-        Thread(target=self._thread_main, args=(inbox, number), name=f"{self._name} {number}", daemon=True).start()
-        self._count += 1
-        if self._free_numbers:
-            heappop(self._free_numbers)
+    def _on_ended(self, call: Call[Any]) -> None:
+        assert self._loop is not None, "`call` has set it"
+        self._ended.append(call)
+        # This needs no lock: `_finish_calls` resets the flag before it reads the calls.
+        if not self._is_loop_woken:
+            self._is_loop_woken = True
+            # RuntimeError means that the event loop is closed.
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._finish_calls)
 
-    def _thread_main(self, inbox: SimpleQueue[_Work | None], number: int) -> None:
+    def _finish_calls(self) -> None:
+        self._is_loop_woken = False
+        while self._ended:
+            self._ended.popleft().finish()
+
+    def _wake_one(self) -> None:
+        if self._idle:
+            self._woken = self._idle.popitem()[0]
+            self._woken.put(None)
+        elif self._count < self._count_max:
+            inbox: SimpleQueue[None] = SimpleQueue()
+            number = self._free_numbers[0] if self._free_numbers else self._count + 1
+            # Count the thread afterwards, because the system may refuse to start it.
+            Thread(target=self._thread_main, args=(inbox, number), name=f"{self._name} {number}", daemon=True).start()
+            self._woken = inbox
+            self._count += 1
+            if self._free_numbers:
+                heappop(self._free_numbers)
+
+    def _thread_main(self, inbox: SimpleQueue[None], number: int) -> None:
         _leftovers.maybe_collect()
-        while (work := self._next_work(inbox, number)) is not None:
-            fulfil(*work)
+        # A function that forks may also return in the child, which must not repeat the backlog of its parent.
+        while self._process == os.getpid() and (work := self._next_work(inbox, number)) is not None:
+            work()
             # Drop the reference, so that the finished work can be garbage-collected while this thread is idle.
             del work
-            with self._lock:
-                if self._backlog:
-                    inbox.put(self._backlog.popleft())
-                elif self._is_closed:
-                    return
-                else:
-                    self._idle[inbox] = None
 
-    def _next_work(self, inbox: SimpleQueue[_Work | None], number: int) -> _Work | None:
+    def _next_work(self, inbox: SimpleQueue[None], number: int) -> Callable[[], object] | None:
         """Returns None if the thread must end."""
-        with suppress(Empty):
-            return inbox.get(timeout=IDLE_SECONDS if self._count_max > 1 else None)
-        with self._lock:
-            if inbox not in self._idle:
-                # `submit` or `close` has chosen this thread just after the timeout.
-                return inbox.get()
-            del self._idle[inbox]
-            self._count -= 1
-            heappush(self._free_numbers, number)
-        _leftovers.threads += 1
-        return None
+        while True:
+            with self._lock:
+                if self._woken is inbox:
+                    self._woken = None
+                if self._backlog:
+                    work = self._backlog.popleft()
+                    if self._backlog and self._woken is None:
+                        self._wake_next()
+                    return work
+                if self._is_closed:
+                    return None
+                self._idle[inbox] = None
+            if not self._wait_woken(inbox, number):
+                return None
+
+    def _wake_next(self) -> None:
+        try:
+            self._wake_one()
+        except RuntimeError as error:
+            logger.warning("%s has %d threads, and further jobs wait for them: %s", self._name, self._count, error)
+
+    def _wait_woken(self, inbox: SimpleQueue[None], number: int) -> bool:
+        """Returns False if the idle time has passed. The thread has then left the pool."""
+        try:
+            inbox.get(timeout=IDLE_SECONDS if self._count_max > 1 else None)
+        except Empty:
+            with self._lock:
+                if inbox in self._idle:
+                    del self._idle[inbox]
+                    self._count -= 1
+                    heappush(self._free_numbers, number)
+                    _leftovers.threads += 1
+                    return False
+            # This thread was woken just after the timeout.
+            inbox.get()
+        return True
 
 
 class _Leftovers:

@@ -3,14 +3,18 @@
 import gc
 import threading
 from _queue import Empty
+from concurrent.futures import Future
 from contextlib import closing
+from functools import partial
 from queue import Queue
 from weakref import WeakSet
 
 import pytest
 
 from mufakat import _threads
+from mufakat._system_threads import fulfil
 from mufakat._threads import Threads
+from tests.cluster.tools import wait_until
 from tests.helpers import WITHIN_SECONDS
 
 TIMEOUT = object()
@@ -45,6 +49,12 @@ def inboxes(monkeypatch):
     monkeypatch.setattr(_threads, "_leftovers", _threads._Leftovers())
 
 
+def submit(pool, function):
+    future = Future()
+    pool.submit(partial(fulfil, future, function))
+    return future
+
+
 def run(pool, count=1, function=lambda: None):
     """Runs `count` calls at the same time. Returns their threads once they are idle."""
     barrier = threading.Barrier(count)
@@ -54,8 +64,8 @@ def run(pool, count=1, function=lambda: None):
         function()
         return threading.current_thread()
 
-    threads = [each.result(WITHIN_SECONDS) for each in [pool.submit(call) for _ in range(count)]]
-    assert all(each.inbox.is_idle.wait(WITHIN_SECONDS) for each in threads)
+    threads = [each.result(WITHIN_SECONDS) for each in [submit(pool, call) for _ in range(count)]]
+    wait_until(lambda: all(hasattr(each, "inbox") and each.inbox.is_idle.is_set() for each in threads))
     return threads
 
 
@@ -92,7 +102,7 @@ def test_work_that_arrives_as_the_idle_time_ends_is_not_lost():
     submitted = Queue()
     with closing(Threads(2, "work")) as pool:
         (thread,) = run(pool)
-        thread.inbox.after_timeout = lambda: submitted.put(pool.submit(threading.current_thread))
+        thread.inbox.after_timeout = lambda: submitted.put(submit(pool, threading.current_thread))
 
         thread.inbox.put(TIMEOUT)
 
@@ -102,8 +112,8 @@ def test_work_that_arrives_as_the_idle_time_ends_is_not_lost():
 def test_closed_pool_finishes_its_backlog_and_ends_its_threads():
     may_end = threading.Event()
     with closing(Threads(1, "work")) as pool:
-        pool.submit(may_end.wait)
-        waiting = pool.submit(threading.current_thread)
+        submit(pool, may_end.wait)
+        waiting = submit(pool, threading.current_thread)
 
     may_end.set()
 
@@ -120,7 +130,7 @@ def test_work_whose_thread_cannot_start_never_runs_and_takes_no_room(monkeypatch
     with closing(Threads(1, "work")) as pool:
         with monkeypatch.context() as patch, pytest.raises(RuntimeError):
             patch.setattr(threading.Thread, "start", refuse)
-            pool.submit(lambda: ran.append("its job has failed"))
+            submit(pool, lambda: ran.append("its job has failed"))
 
         run(pool)
 
