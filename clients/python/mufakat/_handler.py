@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
@@ -18,7 +19,7 @@ from ._annotations import NOT_RUN
 from ._arguments import seconds
 from ._connection.calls import Calls
 from ._source import Source
-from ._threads import Threads
+from ._threads import Call, Threads
 from ._time_limit import TimeLimit
 from ._values import as_type
 from .backoff import Backoff
@@ -34,6 +35,9 @@ class Delivered(Protocol):
 
     payload: Any
     has_succeeded: bool
+
+    @property
+    def lost(self) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,13 +126,26 @@ class Handler:
         try:
             await call.wait()
         except asyncio.CancelledError:
-            # Do not wait if the function has not started, or if the client is closed and cannot send an ack.
-            if call.withdraw() or calls.nodes.is_closed:
+            if call.withdraw():
                 raise
-            if not await call.wait(WAIT_NOTICE_SECONDS):
-                logger.warning("%s is stopping, and waits for its thread to finish", self.name)
-                await call.wait()
+            await self._outlast_cancellation(call, message, calls)
         return call.result()
+
+    async def _outlast_cancellation(self, call: Call[Any], message: Delivered, calls: Calls) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine always runs in a task"
+        text = "%s is stopping, and waits for its thread to finish"
+        notice = task.get_loop().call_later(WAIT_NOTICE_SECONDS, logger.warning, text, self.name)
+        try:
+            # The loss of the message cancels the task too, but is no second request to stop. A closed client cannot
+            # send an ack.
+            while task.cancelling() - message.lost < 2 and not calls.nodes.is_closed:
+                with suppress(asyncio.CancelledError):
+                    await call.wait()
+                    return
+        finally:
+            notice.cancel()
+        raise asyncio.CancelledError
 
 
 def _repeat_cancellation() -> None:
