@@ -1,0 +1,260 @@
+"""Tests `Reject`, `Snooze`, `Hold` and `timeout`, and what a message tells its job."""
+
+import asyncio
+import pickle
+import sys
+import time
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from types import ModuleType
+
+import pytest
+
+import mufakat
+import mufakat.sync
+from mufakat import Backoff, Hold, Reject, Snooze
+from mufakat.middleware import Middleware
+from mufakat.outcomes import outcome_of
+from tests.helpers import code_blocks, eventually
+from tests.library.queue_tools import has_stats, simulated, working
+from tests.library.scripted import concurrently, given, scripted
+
+ONCE = Backoff(max_attempts=1)
+
+
+def group(*errors):
+    return ExceptionGroup("tasks", errors)
+
+
+@pytest.mark.parametrize(
+    ("error", "expected", "when_interrupted"),
+    [
+        (OSError(), ("failed", 0, None), "interrupted"),
+        (KeyboardInterrupt(), ("stopped", 0, None), "interrupted"),
+        (Reject("no"), ("rejected", 0, None), "rejected"),
+        (Snooze(5), ("snoozed", 5, None), "snoozed"),
+        (Hold(5, "group"), ("held", 5, "group"), "held"),
+        (group(Snooze(5), group(Snooze(9))), ("snoozed", 9, None), "snoozed"),
+        (group(Snooze(5), OSError()), ("failed", 0, None), "interrupted"),
+        (group(Snooze(60), OSError(), Hold(5, "group"), Hold(9, "queue")), ("held", 9, "queue"), "held"),
+        (group(Snooze(5), OSError(), group(Reject("no"))), ("rejected", 0, None), "rejected"),
+        (group(Hold(5, "queue"), Reject("no")), ("rejected", 5, "queue"), "rejected"),
+        (BaseExceptionGroup("tasks", [Reject("no"), KeyboardInterrupt()]), ("stopped", 0, None), "interrupted"),
+    ],
+)
+def test_outcome_of_an_error(error, expected, when_interrupted):
+    outcome = outcome_of(error)
+
+    assert expected == (outcome.kind, outcome.seconds, outcome.hold)
+    assert when_interrupted == outcome_of(error, is_interrupted=True).kind
+
+
+@pytest.mark.parametrize("error", [Reject("no"), Snooze(5), Hold(5, "group")])
+def test_request_survives_a_process_pool(error):
+    assert vars(error) == vars(pickle.loads(pickle.dumps(error)))
+
+
+@pytest.mark.parametrize("seconds", [-1, float("nan"), 1e9])
+def test_snooze_that_the_cluster_would_refuse_fails_where_it_is_raised(seconds):
+    with pytest.raises(ValueError, match="`seconds` is"):
+        Snooze(seconds)
+
+
+async def test_snooze_is_repeated_without_its_field_for_an_older_node():
+    def nack(asked):
+        return (
+            (400, {"reason": "bad_request", "detail": "There is no field `snooze`."})
+            if "snooze" in asked.body
+            else {}
+        )
+
+    async with scripted(queue_deq=given(), queue_nack=nack) as (client, node):
+        with pytest.raises(Snooze):
+            async with await client.queue("q").take():
+                raise Snooze(0)
+
+        assert {"msg_id": "1", "receipt": "1", "unseen": True, "delay": 0.001} == node.asked[-1].body
+
+
+async def test_other_errors_beside_a_hold_are_logged(caplog):
+    async def work(_):
+        raise group(Hold(5, "queue"), OSError("disk full"))
+
+    async with working(work) as (_, node):
+        assert "queue" == (await node.wait_asked("queue.nack")).body["hold"]
+
+    assert "OSError: disk full" in caplog.text
+
+
+# Time limits
+
+
+async def hangs(_):
+    await asyncio.sleep(3_600)
+
+
+async def returns_when_cancelled(_):
+    with suppress(asyncio.CancelledError):
+        await asyncio.sleep(3_600)
+
+
+async def snoozes_when_cancelled(_):
+    await returns_when_cancelled(_)
+    raise Snooze(1)
+
+
+async def hangs_after_a_failed_task_group(_):
+    """Before Python 3.13, this group leaves its task marked as cancelled."""
+
+    async def fail():
+        raise OSError
+
+    with suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(fail())
+    await asyncio.sleep(3_600)
+
+
+def hangs_behind_a_decorator(payload):
+    return hangs(payload)
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        hangs,
+        returns_when_cancelled,
+        snoozes_when_cancelled,
+        hangs_after_a_failed_task_group,
+        hangs_behind_a_decorator,
+    ],
+)
+async def test_async_job_that_exceeds_its_timeout_fails(function):
+    async with working(function, timeout=0.01) as (_, node):
+        nack = (await node.wait_asked("queue.nack")).body
+
+    assert "TimeoutError: The job has exceeded its `timeout` of 0.01 s." == nack["reason"] and "unseen" not in nack
+
+
+async def test_own_timeout_of_a_job_keeps_its_text():
+    async def work(_):
+        raise TimeoutError("the database")
+
+    async with working(work, timeout=60) as (_, node):
+        assert "TimeoutError: the database" == (await node.wait_asked("queue.nack")).body["reason"]
+
+
+@pytest.mark.long
+@simulated
+async def test_late_thread_is_logged_once_and_keeps_its_message(cluster, mk, caplog):
+    queue, started = mk.queue("q"), []
+    await queue.send_many([59, 600])
+
+    def call_the_bank(seconds):
+        time.sleep(seconds)
+
+    @queue.worker(timeout=60, retry=ONCE)
+    def work(seconds: int) -> None:
+        started.append(seconds)
+        call_the_bank(seconds)
+
+    async with concurrently(mk.run()):
+        await asyncio.sleep(59.9)
+        assert [] == caplog.messages
+        await asyncio.sleep(500)
+        assert await has_stats(queue, in_flight=1)
+        await asyncio.sleep(60)
+
+    (text,) = caplog.messages
+    assert "work has exceeded its `timeout` of 60 s on <Message 2" in text and "in call_the_bank" in text
+    assert [59, 600] == sorted(started) and await has_stats(queue, acknowledged_total=2, dead=0)
+
+
+@pytest.mark.long
+@simulated
+async def test_cancelled_worker_waits_for_its_simulated_thread(cluster, mk):
+    """Regression: the cancellation crashed the simulation."""
+    queue = mk.queue("q")
+    queue.worker(lambda _: time.sleep(5))
+    await queue.send(1)
+
+    async with concurrently(mk.run()):
+        await asyncio.sleep(1)
+
+    assert await has_stats(queue, acknowledged_total=1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("stop_s", [1, 20])
+@simulated
+async def test_thread_of_a_cancelled_message_keeps_its_place_while_its_worker_stops(cluster, mk, stop_s):
+    """Regression: the stop and the message's cancellation together counted as a second Ctrl-C."""
+    queue = mk.queue("q", visibility=30)
+    queue.worker(lambda _: time.sleep(60))
+    message_id = await queue.send(1)
+
+    async with concurrently(mk.run()) as running:
+        asyncio.get_running_loop().call_later(stop_s, running.cancel)
+        await asyncio.sleep(2)
+        await queue.cancel(message_id)
+        await asyncio.sleep(55)
+        assert not running.done() and await has_stats(queue, in_flight=1)
+        await asyncio.sleep(5)
+        assert running.done() and await has_stats(queue, in_flight=0)
+
+
+# Middleware
+
+SPAN: ContextVar[str] = ContextVar("span")
+
+
+class Recording(Middleware):
+    def __init__(self):
+        self.outcomes = []
+
+    @contextmanager
+    def around_job(self, message):
+        assert message is mufakat.current_message()
+        token = SPAN.set(f"span of {message.payload}")
+        try:
+            yield
+        finally:
+            SPAN.reset(token)
+            self.outcomes.append((message.outcome.kind, type(message.outcome.error)))
+
+
+@pytest.mark.parametrize(
+    ("settle", "expected"),
+    [
+        (lambda message: message.ack(), "succeeded"),
+        (lambda message: message.nack(60), "failed"),
+        (lambda message: message.nack(60, hold="queue"), "held"),
+        (lambda message: message.give_back(60), "snoozed"),
+        (lambda message: message.reject(), "rejected"),
+    ],
+)
+async def test_middleware_sees_how_a_job_has_settled_its_own_message(settle, expected):
+    recording = Recording()
+    async with (
+        scripted(queue_reject={}) as (_, node),
+        mufakat.connect(node.address, middleware=[recording]) as client,
+    ):
+        client.queue("q").worker(lambda _: settle(mufakat.current_message()))
+        async with concurrently(client.run()):
+            await node.deliver(1)
+            await eventually(lambda: recording.outcomes)
+
+        assert [(expected, type(None))] == recording.outcomes
+        assert 1 == sum(len(node.of(f"queue.{each}")) for each in ("ack", "nack", "reject"))
+
+
+@pytest.mark.long
+def test_example_of_the_guide_passes(monkeypatch):
+    blocks = {block.partition("\n")[0]: block for block in code_blocks("guides/workers.md", "python")}
+    monkeypatch.setitem(sys.modules, "invoices", invoices := ModuleType("invoices"))
+    exec(blocks["# invoices.py"], vars(invoices))
+    exec(blocks["# test_invoices.py"], example := {})
+
+    example["test_only_the_timeout_and_the_rejection_use_attempts"]()
+
+    assert [] == example["Bank"].answers
