@@ -7,11 +7,12 @@ from contextvars import ContextVar
 import pytest
 
 import mufakat
-import mufakat.sync
 from mufakat import _hooks
 from mufakat.middleware import Middleware
-from tests.library.paths import InThreads
 from tests.library.scripted import ScriptedNode
+from tests.library.senders import both_clients
+
+pytestmark = both_clients
 
 FORBIDDEN = (403, {"reason": "forbidden", "detail": "Not this queue."})
 tenant = ContextVar("tenant", default="none")
@@ -35,14 +36,6 @@ class Recording(Middleware):
             self.events.append((self.name, type(error), send.ids))
             raise
         self.events.append((self.name, send.ids))
-
-
-@pytest.fixture(params=["async", "sync"])
-def connect(request):
-    """Returns a client with the asyncio interface. The test must close it."""
-    if request.param == "async":
-        return mufakat.connect
-    return lambda *arguments, **options: InThreads(mufakat.sync.connect(*arguments, **options))
 
 
 @pytest.fixture

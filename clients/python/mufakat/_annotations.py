@@ -10,6 +10,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
+from ._payload_types import check_accepts
 from ._values import check_type
 
 NOT_RUN = "Calling a function with `yield` does not run it. Remove `yield`, or iterate over it in another function."
@@ -38,7 +39,7 @@ def payload_type(function: Callable[..., Any], name: str) -> Any:
     parameter = _first_parameter(function)
     if parameter is None or parameter.annotation is parameter.empty:
         return Any
-    subject = f"The annotation of `{parameter.name}` in the worker {name}"
+    subject = _subject(parameter, name)
     try:
         kind = _resolved(parameter.annotation, _annotated_by(function))
     except Exception as error:
@@ -49,6 +50,23 @@ def payload_type(function: Callable[..., Any], name: str) -> Any:
         ) from error
     check_type(kind, subject)
     return kind
+
+
+def check_annotation(function: Callable[..., Any], name: str, kind: Any) -> None:
+    """Raises `TypeError` if the annotation of the first parameter contradicts the type of the queue."""
+    parameter = _first_parameter(function)
+    if parameter is None or parameter.annotation is parameter.empty:
+        return
+    try:
+        annotation = _resolved(parameter.annotation, _annotated_by(function))
+    except Exception:
+        # The conversion does not need the annotation, so its names may exist only for type checkers.
+        return
+    check_accepts(annotation, kind, _subject(parameter, name))
+
+
+def _subject(parameter: inspect.Parameter, name: str) -> str:
+    return f"The annotation of `{parameter.name}` in the worker {name}"
 
 
 def _first_parameter(function: Callable[..., Any]) -> inspect.Parameter | None:

@@ -110,7 +110,9 @@ def _valid(headers: Mapping[str, Any]) -> dict[str, Any]:
     return valid
 
 
-async def _ask_either(ask: Ask, operation: str, traced: Mapping[str, Any], plain: Mapping[str, Any]) -> Any:
+async def _ask_either(
+    ask: Ask, operation: str, traced: Mapping[str, Any], plain: Mapping[str, Any]
+) -> dict[str, Any]:
     """Sends the plain request if the added headers are too large, or if the node is too old for them."""
     try:
         return await ask(operation, traced)

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, overload
 
 from ._client_base import TIMEOUT_SECONDS, ClientBase
 from ._consuming.source import source_of
+from ._sending import send_all
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .caches import Cache
 from .locks import Lock
-from .messages import RETRY
+from .messages import RETRY, Draft, Payload
 from .middleware import Middleware
 from .queues import Queue, Queues
+
+if TYPE_CHECKING:
+    # A union needs `TypeForm`. Older type checkers lack it, so a class has an overload of its own.
+    from typing_extensions import TypeForm
 
 
 class Client(ClientBase):
@@ -75,17 +81,48 @@ class Client(ClientBase):
             raise ValueError("`locks` requires at least one key.")
         return Lock(self, *keys, ttl=ttl, wait=wait, shared=shared)
 
-    def queue(self, name: str, *, visibility: float | None = None, retry: Backoff | None = RETRY) -> Queue:
+    @overload
+    def queue(self, name: str, *, visibility: float | None = None, retry: Backoff | None = RETRY) -> Queue[Any]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        *,
+        type: type[Payload],
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queue[Payload]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        *,
+        type: TypeForm[Payload],
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queue[Payload]: ...
+
+    def queue(
+        self, name: str, *, type: Any = Any, visibility: float | None = None, retry: Backoff | None = RETRY
+    ) -> Queue[Any]:
         """Returns the queue with this name.
 
         Args:
+            type: the type of its payloads, such as a dataclass or a union of tagged `msgspec.Struct` classes. A send
+                of another value raises `TypeError`, and a received message of another type becomes a dead letter.
             visibility: seconds after which a received message is redelivered if this process dies. The timeout is
                 extended automatically while the process works on the message. The default is the queue's setting.
             retry: the redelivery delays and the maximum number of attempts, for workers and `with message` blocks.
                 By default and with None, the queue's settings apply.
-        """
-        return Queue(self, name, visibility=visibility, retry=retry)
 
+        Raises:
+            TypeError: no payload can have this `type`.
+        """
+        return Queue(self, name, visibility=visibility, retry=retry, type=type)
+
+    @overload
     def queues(
         self,
         names: Iterable[str] | None = None,
@@ -94,13 +131,49 @@ class Client(ClientBase):
         strict: bool = False,
         visibility: float | None = None,
         retry: Backoff | None = RETRY,
-    ) -> Queues:
+    ) -> Queues[Any]: ...
+
+    @overload
+    def queues(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        type: type[Payload],
+        prefix: str | None = None,
+        strict: bool = False,
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queues[Payload]: ...
+
+    @overload
+    def queues(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        type: TypeForm[Payload],
+        prefix: str | None = None,
+        strict: bool = False,
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queues[Payload]: ...
+
+    def queues(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        type: Any = Any,
+        prefix: str | None = None,
+        strict: bool = False,
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queues[Any]:
         """Returns a set of queues to receive from. Queues with ready messages take turns.
 
         Args:
             names: the names of up to 20,000 queues.
             prefix: instead of `names`, all queues whose names start with this text, including future ones. It skips
                 a queue that is the `dead_letter_queue` of another queue.
+            type: see `queue`.
             strict: an earlier queue of `names` always goes first.
             visibility: see `queue`.
             retry: see `queue`.
@@ -109,7 +182,24 @@ class Client(ClientBase):
             TypeError: `names` is a single string, or both `names` and `prefix` are missing.
             ValueError: `names` or `prefix` is empty, or `prefix` is combined with `names` or `strict`.
         """
-        return Queues(self, source_of(names, prefix, strict=strict), visibility, retry)
+        return Queues(self, source_of(names, prefix, strict=strict), visibility, retry, type)
+
+    async def send_all(self, drafts: Iterable[Draft], *, key: str | None = None) -> list[str]:
+        """Enqueues several messages atomically: all of them or none. Each has its own queue and options::
+
+            await client.send_all([mail.draft(welcome, group="acme"), mail.draft(reminder, delay=3_600)])
+
+        Args:
+            drafts: up to 1,000 results of `Queue.draft`. Together they must fit in one request, by default 1.25 MiB.
+            key: an idempotency key for the whole call; see `Queue.send`.
+
+        Returns:
+            For each draft, the id of the new message, or of the existing message with the same `dedup_id`.
+
+        Raises:
+            ValueError: there are more than 1,000 drafts.
+        """
+        return await send_all(self, drafts, key)
 
     def cache(self, *, prefix: str = "") -> Cache:
         """Returns the cache. `prefix` is prepended to every key."""

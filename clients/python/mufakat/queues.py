@@ -9,14 +9,15 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime
-from typing import Any, Generic, Literal, ParamSpec, overload
+from typing import Any, Generic, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from ._annotations import ANNOTATION, check_runs, payload_type
+from ._annotations import ANNOTATION, check_annotation, check_runs, payload_type
 from ._arguments import concurrency_of, key_of, seconds, several_payloads, text
 from ._client_base import ClientBase
 from ._handler import Handler
+from ._payload_types import OF_THE_QUEUE, Carried, received_type, stored_payload
 from ._sending import enqueue
-from ._values import BATCH_MAX, as_stored, batches, check_parts, check_type, checked_batches
+from ._values import BATCH_MAX, batches, check_parts, check_type, checked_batches
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .messages import RETRY, Consumer, Draft, Message, Payload, Source
@@ -28,29 +29,44 @@ from .queue_admin import DeadLetters as DeadLetters
 from .schedules import Scheduling
 
 Arguments = ParamSpec("Arguments")
+Taken = TypeVar("Taken", contravariant=True)
 #: How long a `dedup_id` blocks duplicates: until the message is done, while it waits, or for the `dedup_window`.
 Dedup = Literal["until_done", "until_started", "window"]
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
-class Receiving:
+class WorkerFunction(Protocol[Taken, Arguments]):
+    """A function that accepts the payload. The first overload only captures its parameters for `Worker`."""
+
+    @overload
+    def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any: ...
+
+    @overload
+    def __call__(self, payload: Taken, /) -> Any: ...
+
+
+class Receiving(Generic[Carried]):
     """The methods that receive messages. `Queue` and `Queues` share them."""
 
-    def __init__(self, client: ClientBase, source: Source, visibility: float | None, retry: Backoff | None) -> None:
+    def __init__(
+        self, client: ClientBase, source: Source, visibility: float | None, retry: Backoff | None, type: Any = Any
+    ) -> None:
+        check_type(type)
         self.client = client
+        self._type = type
         self._source = source
         self._visibility = None if visibility is None else seconds(visibility, "visibility", above=True)
         self._retry = _retry_of(retry)
         self._taking: Consumer | None = None
 
     @overload
-    def consume(self, *, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]: ...
+    def consume(self, *, concurrency: int = 1) -> AsyncGenerator[Message[Carried], None]: ...
 
     @overload
     def consume(self, *, type: type[Payload], concurrency: int = 1) -> AsyncGenerator[Message[Payload], None]: ...
 
-    def consume(self, *, type: Any = Any, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]:
+    def consume(self, *, type: Any = OF_THE_QUEUE, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]:
         """Yields messages as they arrive, until the caller stops iterating::
 
             async for message in queue.consume():
@@ -58,13 +74,12 @@ class Receiving:
                     await deliver(message.payload)
 
         Args:
-            type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
+            type: the payload type, if the queue has none. A message that does not match it becomes a dead letter.
             concurrency: the maximum number of messages that are received but not yet acked, nacked or rejected. To
                 process them concurrently, start a task for each message or use `worker`. Otherwise they wait in
                 this client, and can start faster than the queue's `per_second`.
         """
-        check_type(type)
-        return self._consume(type, concurrency_of(concurrency))
+        return self._consume(received_type(type, self._type), concurrency_of(concurrency))
 
     async def _consume(self, type: Any, concurrency: int) -> AsyncGenerator[Message[Any], None]:
         consumer = Consumer(self.client, self._source, self._visibility, concurrency, self._retry)
@@ -75,19 +90,19 @@ class Receiving:
             consumer.close()
 
     @overload
-    async def take(self, *, wait: float = 0.0) -> Message[Any] | None: ...
+    async def take(self, *, wait: float = 0.0) -> Message[Carried] | None: ...
 
     @overload
     async def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
 
-    async def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
+    async def take(self, *, type: Any = OF_THE_QUEUE, wait: float = 0.0) -> Message[Any] | None:
         """Receives one message. Use this to fetch work on demand, or for work that cannot be interrupted.
 
         The message is not requeued if a node fails or the connection breaks. The drawback: if this process dies,
         the message is redelivered only after its visibility timeout.
 
         Args:
-            type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
+            type: the payload type, if the queue has none. A message that does not match it becomes a dead letter.
             wait: seconds to wait for a message.
 
         Returns:
@@ -97,21 +112,21 @@ class Receiving:
         return messages[0] if messages else None
 
     @overload
-    async def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Any]]: ...
+    async def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Carried]]: ...
 
     @overload
     async def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
 
-    async def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
+    async def take_many(self, count: int, *, type: Any = OF_THE_QUEUE, wait: float = 0.0) -> list[Message[Any]]:
         """Like `take`, but returns up to `count` messages as soon as at least one is available."""
         wait = seconds(wait, "wait")
-        check_type(type)
+        type = received_type(type, self._type)
         if self._taking is None or self._taking.calls is not self.client.calls:
             self._taking = Consumer(self.client, self._source, self._visibility, 0, self._retry)
         return await self._taking.take(type, count, wait)
 
     @overload
-    def worker(self, function: Callable[Arguments, Any], /) -> Worker[Arguments]: ...
+    def worker(self, function: WorkerFunction[Carried, Arguments], /) -> Worker[Arguments]: ...
 
     @overload
     def worker(
@@ -123,7 +138,7 @@ class Receiving:
         retry: Backoff | None = RETRY,
         concurrency: int = 8,
         timeout: float | None = None,
-    ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
+    ) -> Callable[[WorkerFunction[Carried, Arguments]], Worker[Arguments]]: ...
 
     def worker(
         self,
@@ -146,8 +161,9 @@ class Receiving:
 
         Args:
             type: the type to convert each payload to, or `Any` for plain JSON. A message that does not match it
-                becomes a dead letter. The default is the annotation of the function's first parameter. A message
-                that does not match the annotation fails its attempt, and is retried.
+                becomes a dead letter. The default is the queue's type. Without one, it is the annotation of the
+                function's first parameter. A message that does not match that annotation fails its attempt, and is
+                retried.
             retry: the redelivery delays and the maximum number of attempts. With None, the queue's settings apply.
                 The default is the `retry` of `Client.queue` or `Client.queues`.
             concurrency: the maximum number of concurrent calls.
@@ -155,8 +171,8 @@ class Receiving:
                 stopped, so its stack is logged, and its own outcome counts.
 
         Raises:
-            TypeError: the function is a generator function, no payload can have its type, or another worker of this
-                client takes a different type from the same queue.
+            TypeError: the function is a generator function, no payload can have its type, its annotation
+                contradicts the queue's type, or another worker of this client takes a different type from the queue.
         """
         concurrency_of(concurrency)
         retry = self._retry if retry is RETRY else _retry_of(retry)
@@ -172,7 +188,7 @@ class Receiving:
         return make if function is None else make(function)
 
 
-class Queues(Receiving):
+class Queues(Receiving[Carried]):
     """A set of queues to receive from. Use `Client.queues` to create it.
 
     One `concurrency` covers all queues of the set. `Message.queue` names the queue of a message, and a worker
@@ -180,7 +196,7 @@ class Queues(Receiving):
     """
 
 
-class Queue(Receiving, Administering, Scheduling, Moving):
+class Queue(Receiving[Carried], Administering, Scheduling[Carried], Moving):
     """A message queue. Use `Client.queue` to create it.
 
     Attributes:
@@ -190,15 +206,21 @@ class Queue(Receiving, Administering, Scheduling, Moving):
     """
 
     def __init__(
-        self, client: ClientBase, name: str, *, visibility: float | None, retry: Backoff | None = RETRY
+        self,
+        client: ClientBase,
+        name: str,
+        *,
+        visibility: float | None,
+        retry: Backoff | None = RETRY,
+        type: Any = Any,
     ) -> None:
         self.name: str = text(name, "name")
         self.dead: DeadLetters = DeadLetters(client, name)
-        super().__init__(client, Source((name,)), visibility, retry)
+        super().__init__(client, Source((name,)), visibility, retry, type)
 
     async def send(
         self,
-        payload: Any,
+        payload: Carried,
         *,
         key: str | None = None,
         delay: float = 0.0,
@@ -229,6 +251,9 @@ class Queue(Receiving, Administering, Scheduling, Moving):
 
         Returns:
             The id of the new message, or of the existing message with the same `dedup_id`.
+
+        Raises:
+            TypeError: the payload does not have the queue's type. Nothing was sent.
         """
         draft = self.draft(
             payload,
@@ -250,7 +275,7 @@ class Queue(Receiving, Administering, Scheduling, Moving):
 
     async def send_many(
         self,
-        payloads: Iterable[Any],
+        payloads: Iterable[Carried],
         *,
         delay: float = 0.0,
         at: datetime | None = None,
@@ -269,7 +294,7 @@ class Queue(Receiving, Administering, Scheduling, Moving):
         """
         ids: list[str] = []
         common = _option_fields(delay, at, priority, ttl, group, headers)
-        stored = map(as_stored, several_payloads(payloads))
+        stored = (stored_payload(each, self._type, self.name) for each in several_payloads(payloads))
         for batch in await checked_batches(stored) if isinstance(payloads, Collection) else batches(stored):
             body = {"queue": self.name, "messages": [{"payload": each, **common} for each in batch]}
             answer = await enqueue(self.client, "queue.enq_batch", body, None)
@@ -280,7 +305,7 @@ class Queue(Receiving, Administering, Scheduling, Moving):
 
     def draft(
         self,
-        payload: Any,
+        payload: Carried,
         *,
         delay: float = 0.0,
         at: datetime | None = None,
@@ -291,9 +316,9 @@ class Queue(Receiving, Administering, Scheduling, Moving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> Draft:
-        """Prepares a message that `Message.ack(then=...)` enqueues atomically with the ack; see `send`."""
+        """Prepares a message for `Client.send_all` or `Message.ack(then=...)`, which send atomically; see `send`."""
         common = _option_fields(delay, at, priority, ttl, group, headers, dedup_id, dedup)
-        return Draft({"queue": self.name, "payload": as_stored(payload), **common})
+        return Draft({"queue": self.name, "payload": stored_payload(payload, self._type, self.name), **common})
 
     async def cancel(self, *ids: str) -> dict[str, str]:
         """Cancels the messages with these ids, so that they are no longer delivered.
@@ -389,11 +414,13 @@ class Worker(Generic[Arguments]):
             # The function has one decorator for each of several queues.
             function = function._handler.function
         check_runs(function, self.__name__)
-        if is_annotated := type is ANNOTATION:
+        if type is ANNOTATION and queue._type is Any:
             type = payload_type(function, self.__name__)
+            is_inferred = type is not Any
         else:
-            check_type(type)
-        is_inferred = is_annotated and type is not Any
+            type, is_inferred = received_type(OF_THE_QUEUE if type is ANNOTATION else type, queue._type), False
+        if queue._type is not Any:
+            check_annotation(function, self.__name__, type)
         self._handler: Handler = Handler(
             self.__name__, function, queue._source, queue._visibility, type, is_inferred, retry, concurrency, timeout
         )

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Generic, Literal
 
 from ._arguments import seconds, text
 from ._client_base import ClientBase
 from ._connection.unsupported import ask_if_supported
-from ._values import as_stored, from_stored
+from ._payload_types import Carried, stored_payload
+from ._values import from_stored
 
 #: Selects which messages are sent late if they became due while the cluster was down.
 Missed = Literal["none", "last", "all"]
@@ -49,17 +50,18 @@ class Schedule:
     dedup: ScheduleDedup = "until_done"
 
 
-class Scheduling:
+class Scheduling(Generic[Carried]):
     """Mixin that adds schedules to `Queue`."""
 
     name: str
     client: ClientBase
+    _type: Any
 
     async def schedule(
         self,
         name: str,
         *,
-        payload: Any,
+        payload: Carried,
         cron: str | None = None,
         zone: str = "UTC",
         every: float | None = None,
@@ -94,7 +96,7 @@ class Scheduling:
         if (cron is None) == (every is None):
             raise ValueError("Pass exactly one of `cron` and `every`.")
         body: dict[str, Any] = {"name": text(name, "name"), "queue": self.name, "missed": missed}
-        body["payload"] = as_stored(payload)
+        body["payload"] = stored_payload(payload, self._type, self.name)
         if cron is not None:
             body |= {"cron": text(cron, "cron"), "zone": text(zone, "zone")}
         if every is not None:

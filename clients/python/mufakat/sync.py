@@ -17,10 +17,11 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 import mufakat
 
+from ._arguments import several
 from ._client_base import TIMEOUT_SECONDS
 from ._sync.cache import Cache as Cache
 from ._sync.locks import Held as Held
@@ -41,7 +42,7 @@ from .errors import LockLost as LockLost
 from .errors import Unavailable
 from .holds import Hold as Hold
 from .locks import LockHolder as LockHolder
-from .messages import RETRY
+from .messages import RETRY, Payload
 from .messages import Draft as Draft
 from .middleware import Middleware as Middleware
 from .middleware import Send as Send
@@ -52,6 +53,10 @@ from .queue_admin import DeadLetter as DeadLetter
 from .queue_admin import GroupLimits as GroupLimits
 from .queues import Dedup as Dedup
 from .queues import Worker as Worker
+
+if TYPE_CHECKING:
+    # A union needs `TypeForm`. Older type checkers lack it, so a class has an overload of its own.
+    from typing_extensions import TypeForm
 
 Value = TypeVar("Value")
 
@@ -101,10 +106,36 @@ class Client:
         """Returns several locks that a `with` acquires atomically."""
         return Lock(self._portal, self._client.locks(*keys, ttl=ttl, wait=wait, shared=shared))
 
-    def queue(self, name: str, *, visibility: float | None = None, retry: Backoff | None = RETRY) -> Queue:
-        """Returns the queue with this name."""
-        return Queue(self._portal, self._client.queue(name, visibility=visibility, retry=retry))
+    @overload
+    def queue(self, name: str, *, visibility: float | None = None, retry: Backoff | None = RETRY) -> Queue[Any]: ...
 
+    @overload
+    def queue(
+        self,
+        name: str,
+        *,
+        type: type[Payload],
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queue[Payload]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        *,
+        type: TypeForm[Payload],
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queue[Payload]: ...
+
+    def queue(
+        self, name: str, *, type: Any = Any, visibility: float | None = None, retry: Backoff | None = RETRY
+    ) -> Queue[Any]:
+        """Returns the queue with this name."""
+        return Queue(self._portal, self._client.queue(name, type=type, visibility=visibility, retry=retry))
+
+    @overload
     def queues(
         self,
         names: Iterable[str] | None = None,
@@ -113,10 +144,53 @@ class Client:
         strict: bool = False,
         visibility: float | None = None,
         retry: Backoff | None = RETRY,
-    ) -> Queues:
+    ) -> Queues[Any]: ...
+
+    @overload
+    def queues(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        type: type[Payload],
+        prefix: str | None = None,
+        strict: bool = False,
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queues[Payload]: ...
+
+    @overload
+    def queues(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        type: TypeForm[Payload],
+        prefix: str | None = None,
+        strict: bool = False,
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queues[Payload]: ...
+
+    def queues(
+        self,
+        names: Iterable[str] | None = None,
+        *,
+        type: Any = Any,
+        prefix: str | None = None,
+        strict: bool = False,
+        visibility: float | None = None,
+        retry: Backoff | None = RETRY,
+    ) -> Queues[Any]:
         """Returns a set of queues to receive from: those in `names`, or all whose names start with `prefix`."""
-        queues = self._client.queues(names, prefix=prefix, strict=strict, visibility=visibility, retry=retry)
+        queues = self._client.queues(
+            names, type=type, prefix=prefix, strict=strict, visibility=visibility, retry=retry
+        )
         return Queues(self._portal, queues)
+
+    def send_all(self, drafts: Iterable[Draft], *, key: str | None = None) -> list[str]:
+        """Enqueues up to 1,000 results of `Queue.draft` atomically, and returns their ids."""
+        # Consume the iterable in this thread, because a slow generator would block the event loop.
+        made = [*several(drafts, "drafts")]
+        return self._portal.run(self._client.send_all(made, key=key))
 
     def cache(self, *, prefix: str = "") -> Cache:
         """Returns the cache. `prefix` is prepended to every key."""

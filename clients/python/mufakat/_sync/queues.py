@@ -13,6 +13,7 @@ import mufakat
 from .._annotations import ANNOTATION
 from .._arguments import key_of, several, several_payloads
 from .._hooks import ask_observed
+from .._payload_types import OF_THE_QUEUE, Carried
 from .._sweeps import Progress
 from .._threads import Portal
 from ..backoff import Backoff
@@ -20,7 +21,7 @@ from ..holds import Scope
 from ..messages import RETRY, Draft, Payload
 from ..moves import Move
 from ..queue_admin import DeadLetter, GroupLimits
-from ..queues import Dedup, Worker
+from ..queues import Dedup, Worker, WorkerFunction
 from ..schedules import Missed, Schedule, ScheduleDedup
 from .calls import BlockingCalls, finished
 
@@ -118,48 +119,48 @@ class DeadLetters:
         return self._portal.run(self._dead.redrive(chosen, group=group, progress=progress))
 
 
-class Receiving:
+class Receiving(Generic[Carried]):
     """The methods that receive messages. `Queue` and `Queues` share them."""
 
-    def __init__(self, portal: Portal, receiving: mufakat.Queue | mufakat.Queues) -> None:
+    def __init__(self, portal: Portal, receiving: mufakat.Queue[Carried] | mufakat.Queues[Carried]) -> None:
         self._portal = portal
         self._receiving = receiving
 
     @overload
-    def consume(self, *, concurrency: int = 1) -> Iterator[Message[Any]]: ...
+    def consume(self, *, concurrency: int = 1) -> Iterator[Message[Carried]]: ...
 
     @overload
     def consume(self, *, type: type[Payload], concurrency: int = 1) -> Iterator[Message[Payload]]: ...
 
-    def consume(self, *, type: Any = Any, concurrency: int = 1) -> Iterator[Message[Any]]:
+    def consume(self, *, type: Any = OF_THE_QUEUE, concurrency: int = 1) -> Iterator[Message[Any]]:
         """Yields messages as they arrive, until the caller stops iterating."""
         messages = self._portal.each(self._receiving.consume(type=type, concurrency=concurrency))
         return (Message(self._portal, message) for message in messages)
 
     @overload
-    def take(self, *, wait: float = 0.0) -> Message[Any] | None: ...
+    def take(self, *, wait: float = 0.0) -> Message[Carried] | None: ...
 
     @overload
     def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
 
-    def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
+    def take(self, *, type: Any = OF_THE_QUEUE, wait: float = 0.0) -> Message[Any] | None:
         """Returns one message, or None after `wait` seconds. A node failure does not requeue the message."""
         message = self._portal.run(self._receiving.take(type=type, wait=wait))
         return None if message is None else Message(self._portal, message)
 
     @overload
-    def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Any]]: ...
+    def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Carried]]: ...
 
     @overload
     def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
 
-    def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
+    def take_many(self, count: int, *, type: Any = OF_THE_QUEUE, wait: float = 0.0) -> list[Message[Any]]:
         """Like `take`, but returns up to `count` messages as soon as at least one is available."""
         messages = self._portal.run(self._receiving.take_many(count, type=type, wait=wait))
         return [Message(self._portal, message) for message in messages]
 
     @overload
-    def worker(self, function: Callable[Arguments, Any], /) -> Worker[Arguments]: ...
+    def worker(self, function: WorkerFunction[Carried, Arguments], /) -> Worker[Arguments]: ...
 
     @overload
     def worker(
@@ -171,7 +172,7 @@ class Receiving:
         retry: Backoff | None = RETRY,
         concurrency: int = 8,
         timeout: float | None = None,
-    ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
+    ) -> Callable[[WorkerFunction[Carried, Arguments]], Worker[Arguments]]: ...
 
     def worker(
         self,
@@ -188,14 +189,14 @@ class Receiving:
         return make if function is None else make(function)
 
 
-class Queues(Receiving):
+class Queues(Receiving[Carried]):
     """A set of queues to receive from; see `mufakat.Queues`."""
 
 
-class Queue(Receiving):
+class Queue(Receiving[Carried]):
     """A message queue; see `mufakat.Queue`."""
 
-    def __init__(self, portal: Portal, queue: mufakat.Queue) -> None:
+    def __init__(self, portal: Portal, queue: mufakat.Queue[Carried]) -> None:
         super().__init__(portal, queue)
         self.name: str = queue.name
         self.dead: DeadLetters = DeadLetters(portal, queue.dead)
@@ -204,7 +205,7 @@ class Queue(Receiving):
 
     def send(
         self,
-        payload: Any,
+        payload: Carried,
         *,
         key: str | None = None,
         delay: float = 0.0,
@@ -240,7 +241,7 @@ class Queue(Receiving):
 
     def send_many(
         self,
-        payloads: Iterable[Any],
+        payloads: Iterable[Carried],
         *,
         delay: float = 0.0,
         at: datetime | None = None,
@@ -259,7 +260,7 @@ class Queue(Receiving):
 
     def draft(
         self,
-        payload: Any,
+        payload: Carried,
         *,
         delay: float = 0.0,
         at: datetime | None = None,
@@ -270,7 +271,7 @@ class Queue(Receiving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> Draft:
-        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically with the ack."""
+        """Prepares a message for `Client.send_all` or `Message.ack(then=...)`, which send atomically."""
         return self._queue.draft(
             payload,
             delay=delay,
@@ -340,7 +341,7 @@ class Queue(Receiving):
         self,
         name: str,
         *,
-        payload: Any,
+        payload: Carried,
         cron: str | None = None,
         zone: str = "UTC",
         every: float | None = None,
