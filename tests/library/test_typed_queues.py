@@ -14,6 +14,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
+from mufakat._values import as_type
 from tests.helpers import eventually
 from tests.library.queue_tools import has_stats
 from tests.library.scripted import concurrently
@@ -100,7 +101,7 @@ PAYLOADS = [
     (str, ["a"], [1, b"a", UUID(int=1), Color.RED]),
     (int, [1], ["1", 1.5, True]),
     (float, [1.5, 1], ["1.5"]),
-    (bytes, [b"\xff", bytearray(b"a")], [1]),
+    (bytes, [b"\xff", bytearray(b"a")], ["test"]),
     (date, [DAY], ["2026-01-02"]),
     (Color, [Color.RED], ["red"]),
     (Literal["a", "b"], ["a"], ["c"]),
@@ -253,6 +254,22 @@ async def test_a_call_cannot_replace_the_type_of_its_queue(other, key):
 async def test_a_union_without_tags_is_refused_at_once(client):
     with pytest.raises(TypeError, match="tagged"):
         client.queue("q", type=Mail | Invoice)
+
+
+@pytest.mark.parametrize("kind", [bytes, bytearray, bytes | None, Annotated[bytes, msgspec.Meta(max_length=9)]])
+def test_text_is_not_read_as_base64(kind):
+    assert b"test" == as_type(b"test", kind)
+    with pytest.raises(msgspec.ValidationError, match="Expected `bytes`, got `str`"):
+        as_type("test", kind)
+
+
+async def test_text_does_not_arrive_as_other_bytes(other, key):
+    await other.queue(key).send("test")
+    await other.cache().put(key, "test")
+
+    assert await other.queue(key).take(type=bytes) is None
+    with pytest.raises(msgspec.ValidationError):
+        await other.cache().get(key, type=bytes)
 
 
 # `send_all`

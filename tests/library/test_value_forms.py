@@ -132,10 +132,6 @@ def test_similar_values_arrive_unchanged():
     assert b'[{"a":1,"b":2}]' == encode(as_stored([OrderedDict(a=1, b=2)]))
 
 
-def test_bytes_that_were_stored_as_base64_text_can_still_be_read():
-    assert b"abc" == from_stored("YWJj", bytes)
-
-
 @pytest.mark.parametrize(
     "item",
     [1.5, {"a": 1, "b": None}, date(2026, 1, 2), Mail(to="a"), Box(datetime(2026, 1, 2)), Point(1, 2)],

@@ -164,7 +164,16 @@ def as_type(value: Any, type: Any) -> Any:
     """Converts a decoded JSON value to `type`. Raises `msgspec.ValidationError` if it does not match."""
     if type is Any or type is value.__class__:
         return value
-    return _converter_of(type)(value)
+    converted = _converter_of(type)(value)
+    # msgspec reads text as base64, which would turn a word such as "test" into other bytes.
+    if value.__class__ is str and isinstance(converted, _BINARY):
+        raise msgspec.ValidationError("Expected `bytes`, got `str`")
+    return converted
+
+
+def _field_as_type(value: Any, type: Any) -> Any:
+    """Like `as_type`, for a field of a class, in which bytes are base64 text."""
+    return value if type is Any or type is value.__class__ else _converter_of(type)(value)
 
 
 def check_type(type: Any, subject: str = "`type`") -> None:
@@ -211,13 +220,13 @@ def _check_classes(type: Any) -> None:
 @_cached_if_hashable
 def _converter_of(type: Any) -> Callable[[Any], Any]:
     if is_pydantic_dataclass(type):
-        return partial(instance_of, type, convert=as_type)
+        return partial(instance_of, type, convert=_field_as_type)
     with analysis_lock:
         msgspec.json.Decoder(type)
     # JSON object keys are always strings. `str_keys` converts them to the declared key type, such as `int`.
     convert = partial(msgspec.convert, type=type, str_keys=True, dec_hook=_as_model)
     if has_pydantic_dataclass(node := msgspec.inspect.type_info(type)):
-        return lambda value: convert(with_instances(value, node, as_type))
+        return lambda value: convert(with_instances(value, node, _field_as_type))
     return convert
 
 
