@@ -102,6 +102,12 @@ class Free(NotDone, kw_only=True):
     reason: Literal["not_held"]
 
 
+class HoldersChanged(NotDone, kw_only=True):
+    """The holds up to `max_token` have ended, and the lock has later ones. Nothing was released."""
+
+    reason: Literal["changed"]
+
+
 class NotHeld(NotDone, kw_only=True):
     """The owner does not hold the lock, or holds it with a different token."""
 
@@ -166,10 +172,12 @@ class Waiter(Struct):
 
 class Status(Answer, kw_only=True):
     """The state of one lock: up to 1,000 holders (lowest token first) and up to 1,000 waiters (in wait list order).
-    `done_period` is the period of the last release with `done`, if there was one."""
+    `done_period` is the period of the last release with `done`, if there was one. A lock is free only if it has no
+    waiters either. `highest_token` is that of the newest holder, or null."""
 
     key: str
     held: bool
+    highest_token: int | None
     mode: ModeName | None
     holders: list[Holder]
     holder_count: int
@@ -180,7 +188,8 @@ class Status(Answer, kw_only=True):
 
 class ListedLock(Struct):
     key: str
-    mode: ModeName
+    #: None if the lock has waiters but no holder.
+    mode: ModeName | None
     holders: list[Holder]
     holder_count: int
     queue_length: int

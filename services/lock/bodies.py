@@ -5,7 +5,7 @@ Requests give times in seconds, and commands in whole milliseconds. Invalid inpu
 
 from typing import Annotated, ClassVar, Literal
 
-from msgspec import Meta, Raw, Struct, field
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType, field
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Mode, Name, NewName, check_name, check_spelling, is_exclusive, name_of
@@ -115,6 +115,9 @@ class RenewManyBody(Struct, forbid_unknown_fields=True, kw_only=True):
 class ForceReleaseBody(LockBody, forbid_unknown_fields=True, kw_only=True):
     client_id: Annotated[Name | None, Meta(description="default: all holders", extra={"optional": True})] = None
     owner: Name | None = None
+    max_token: Annotated[
+        Token | UnsetType, Meta(description="keep the holds with a higher token; see `highest_token` of the status")
+    ] = UNSET
 
 
 class ValidateBody(LockBody, forbid_unknown_fields=True, kw_only=True):
@@ -131,18 +134,23 @@ class ListQuery(Struct, forbid_unknown_fields=True):
         Meta(description="`name`: by key; `waiting`: only locks with waiters, most waiters first"),
     ] = "name"
     totals: Annotated[bool, Meta(description="true: also return counts for all locks, ignoring filters")] = False
+    blocked: Annotated[bool, Meta(description="also list the locks that have waiters but no holder")] = False
 
 
 class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
     """Selects all locks that have waiters, or the part of the graph around one lock or one owner."""
 
-    NOT_BOTH: ClassVar = (("key", "client_id"), ("after", "key"), ("after", "client_id"))
+    NOT_BOTH: ClassVar = (
+        ("key", "client_id"), ("after", "key"), ("after", "client_id"),
+        ("contains", "key"), ("contains", "client_id"),
+    )  # fmt: skip
 
     key: Annotated[Name | None, Meta(description="graph around this lock", extra={"optional": True})] = None
     name: Name | None = None
     client_id: Annotated[Name | None, Meta(description="graph around this owner", extra={"optional": True})] = None
     owner: Name | None = None
     after: str = ""
+    contains: Annotated[str, Meta(description="only locks whose key contains this text; case-sensitive")] = ""
     limit: Annotated[int, Meta(ge=1, le=EDGES_MAX, description="edges; the last lock may exceed it")] = 100
 
 
@@ -210,9 +218,8 @@ def period_of(body: AcquireBody, context: NodeContext) -> str:
 def force_release_of(body: ForceReleaseBody, context: NodeContext) -> ForceRelease:
     """Builds a `ForceRelease`. If the body names no owner, the command removes all holders of the lock."""
     key = key_of(body, context)
-    if body.owner is None and body.client_id is None:
-        return ForceRelease(key)
-    return ForceRelease(key, owner_of(body, context))
+    owner = None if body.owner is None and body.client_id is None else owner_of(body, context)
+    return ForceRelease(key, owner, body.max_token or 0)
 
 
 def centre_of(body: GraphQuery, context: NodeContext) -> tuple[str, str]:
@@ -224,8 +231,9 @@ def centre_of(body: GraphQuery, context: NodeContext) -> tuple[str, str]:
         owner = owner_of(body, context)
     if key and owner:
         raise bad_request("The parameters `key` and `client_id` cannot be combined; use only one of them.")
-    if body.after and (key or owner):
-        raise bad_request("The parameter `after` cannot be combined with `key` or `client_id`.")
+    if (body.after or body.contains) and (key or owner):
+        name = "after" if body.after else "contains"
+        raise bad_request(f"The parameter `{name}` cannot be combined with `key` or `client_id`.")
     return key, owner
 
 

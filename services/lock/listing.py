@@ -29,7 +29,7 @@ async def page_of(call: Call[LockMachine], asked: ListQuery) -> Listed:
         after = format_cursor(first[asked.limit - 1]) if len(first) > asked.limit else None
     now_ms = call.node().cluster_time_ms()
     # Build the rows one at a time: building 1,000 at once would block the event loop.
-    rows = (row for key in keys for row in machine.summaries([key]))
+    rows = (row for key in keys for row in machine.summaries([key], blocked=asked.blocked))
     totals = machine.statistics()
     return Listed(
         locks=[msgspec.convert(in_seconds(row, now_ms), ListedLock) async for row in in_slices(rows)],

@@ -28,6 +28,7 @@ from .answers import (
     GrantedAll,
     Graph,
     Holders,
+    HoldersChanged,
     Listed,
     NoneGranted,
     NotAllRenewed,
@@ -238,10 +239,13 @@ async def renew_many(call: Call[LockMachine], body: bodies.RenewManyBody) -> Ren
     right="admin",
     example={"key": "A"},
 )
-async def force_release(call: Call[LockMachine], body: bodies.ForceReleaseBody) -> ForceReleased | Free | NotKept:
+async def force_release(
+    call: Call[LockMachine], body: bodies.ForceReleaseBody
+) -> ForceReleased | Free | HoldersChanged | NotKept:
     """Release a lock without the consent of its holders.
 
-    The node logs the address of the caller.
+    With `max_token`, an owner that has got the lock since you looked keeps it. The node logs the address of the
+    caller.
     """
     command = bodies.force_release_of(body, call.context)
     result = await call.replicate(command)
@@ -255,6 +259,8 @@ async def force_release(call: Call[LockMachine], body: bodies.ForceReleaseBody) 
         released_count=released_count,
     )
     call.context.metrics.served.locks_released += released_count
+    if result.get("reason") == "changed":
+        return to_answer(result, ForceReleased, HoldersChanged)
     return to_answer(in_seconds(result, _now_ms(call)), ForceReleased, Free)
 
 
@@ -284,7 +290,8 @@ async def status(call: Call[LockMachine], body: bodies.LockBody) -> Status:
     """Show the holders and waiters of a lock."""
     key = bodies.key_of(body, call.context)
     machine = await call.linearizable()
-    return msgspec.convert(in_seconds(machine.status(key), _now_ms(call)), Status)
+    shown = in_seconds(machine.status(key), _now_ms(call))
+    return msgspec.convert({**shown, "highest_token": machine.highest_token(key)}, Status)
 
 
 @lock.events(
@@ -331,7 +338,7 @@ async def graph(call: Call[LockMachine], body: bodies.GraphQuery) -> Graph:
     if key or owner:
         result = machine.around(key, owner, body.limit, call.prefixes)
     else:
-        result = machine.waited_for(body.after, body.limit, call.prefixes)
+        result = machine.waited_for(body.after, body.limit, call.prefixes, body.contains)
     now_ms = _now_ms(call)
     deadlocks = local_locks(call.context).deadlocks.to_answer(now_ms, call.prefixes)
     return msgspec.convert({**in_seconds(result, now_ms), "deadlocks": deadlocks}, Graph)

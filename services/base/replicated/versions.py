@@ -171,6 +171,8 @@ WAITING_GROUPS_SINCE = 21
 
 # Version 22.
 
+# Lock: `ForceRelease.max_token`.
+
 
 class UnknownCommand(ValueError):
     """The log contains a command that this release does not support. The node must stop."""

@@ -130,9 +130,12 @@ class ForceRelease(Command[ForceReleaseResult], frozen=True):
 
     OP = "force_release"
     DESCRIPTION = Description("lock.force_release", "key")
+    FIELDS_SINCE: ClassVar = {"max_token": 22}
 
     key: str
     owner: str | None = None
+    #: If not 0, the holds with a higher token stay. Tokens only grow, so those were granted after the caller looked.
+    max_token: int = 0
 
 
 class CancelWait(Command[CancelWaitResult], frozen=True):

@@ -54,15 +54,17 @@ class GraphResult(CommandResult):
     next: str | None
 
 
-def page(tables: LockTables, after: str, edges_max: int, prefixes: tuple[str, ...]) -> GraphResult:
-    """Returns the locks that have waiters, in key order, starting after the key `after`. Adds whole locks until the
-    page has at least `edges_max` edges. `next` in the result is the cursor of the next page."""
+def page(tables: LockTables, after: str, edges_max: int, prefixes: tuple[str, ...], contains: str) -> GraphResult:
+    """Returns the locks that have waiters and the text `contains` in their key, in key order, after the key `after`.
+    Adds whole locks until the page has at least `edges_max` edges. `next` is the cursor of the next page."""
     builder = GraphBuilder(tables, edges_max, prefixes)
     last = after
-    for key in chain.from_iterable(tables.contended.begins_with(prefix, after) for prefix in prefixes):
-        if builder.is_full:
+    keys = chain.from_iterable(tables.contended.begins_with(prefix, after) for prefix in prefixes)
+    for scanned, key in enumerate(keys):
+        if builder.is_full or scanned >= VISITED_MAX:
             return builder.result(following=last)
-        builder.add(key)
+        if contains in key:
+            builder.add(key)
         last = key
     return builder.result()
 

@@ -306,6 +306,8 @@ class LockMachine:
         if not taken:
             return {"ok": False, "reason": "not_held"}
         context.spend(len(taken))
+        if command.max_token and not (taken := [hold for hold in taken if hold.token <= command.max_token]):
+            return {"ok": False, "reason": "changed"}
         self._tables.remove_holds(lock, taken)
         serve(self.state, context, command.key, lock)
         return {
@@ -395,13 +397,19 @@ class LockMachine:
         period = self._tables.periods.last(key, self._tables.time_ms)
         return {**status, "done_period": period} if period else status
 
-    def summaries(self, keys: Iterable[str]) -> list[SummaryRow]:
-        """Returns a `queries.summary` for each of `keys` that is held."""
-        locks = ((key, self._seen(key)) for key in keys)
-        return [queries.summary(key, lock) for key, lock in locks if lock is not None and lock.first is not None]
+    def highest_token(self, key: str) -> int | None:
+        lock = self._seen(key)
+        return None if lock is None or lock.first is None else lock.holds()[-1].token
 
-    def waited_for(self, after: str, edges_max: int, prefixes: tuple[str, ...] = ("",)) -> GraphResult:
-        return graph_view.page(self._tables, after, edges_max, prefixes)
+    def summaries(self, keys: Iterable[str], *, blocked: bool = False) -> list[SummaryRow]:
+        """Returns a `queries.summary` of each held key. With `blocked`, also of one that has only waiters."""
+        locks = ((key, lock) for key in keys if (lock := self._seen(key)) is not None)
+        return [queries.summary(key, lock) for key, lock in locks if lock.first or (blocked and lock.queue)]
+
+    def waited_for(
+        self, after: str, edges_max: int, prefixes: tuple[str, ...] = ("",), contains: str = ""
+    ) -> GraphResult:
+        return graph_view.page(self._tables, after, edges_max, prefixes, contains)
 
     def around(self, key: str, owner: str, edges_max: int, prefixes: tuple[str, ...] = ("",)) -> GraphResult:
         return graph_view.around(self._tables, key, owner, edges_max, prefixes)

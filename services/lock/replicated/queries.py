@@ -41,7 +41,7 @@ class StatusResult(CommandResult):
 
 class SummaryRow(TypedDict):
     key: str
-    mode: ModeName
+    mode: ModeName | None
     holders: list[HolderRow]
     holder_count: int
     queue_length: int
@@ -195,11 +195,10 @@ def _waiter(waiter: Waiter) -> WaiterRow:
 
 def summary(key: str, lock: Lock) -> SummaryRow:
     first = lock.first
-    assert first is not None, "only held keys are listed"
     return {
         "key": key,
-        "mode": MODES[first.exclusive],
-        "holders": _shown(first, lock.more, HOLDERS_SHOWN_MAX),
+        "mode": None if first is None else MODES[first.exclusive],
+        "holders": [] if first is None else _shown(first, lock.more, HOLDERS_SHOWN_MAX),
         "holder_count": lock.holder_count,
         "queue_length": lock.queue_length,
     }

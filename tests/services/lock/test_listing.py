@@ -7,7 +7,8 @@ import pytest
 from mufakat_server.services.base.api import search
 from mufakat_server.services.lock import listing
 from mufakat_server.services.lock.bodies import ListQuery
-from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.lock.replicated import graph_view
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany
 from tests.helpers import count_instructions, eventually
 from tests.services.lock.driver import Driver
 
@@ -48,6 +49,31 @@ async def test_substring_filter_works_with_both_sort_orders(lined):
     assert (by_key["next"], by_key["totals"]) == (None, {"locks": 5, "waiting": 8})
     assert ([row["key"] for row in by_line["locks"]], by_line["next"]) == (["report-3"], "3.report-3")
     assert "totals" not in by_line
+
+
+@pytest.mark.parametrize("sort", ["name", "waiting"])
+async def test_a_lock_that_only_waiters_block_is_listed_on_request(cluster, sort):
+    cluster.log.apply(Acquire("held", "ann"))
+    cluster.log.apply(AcquireMany((("blocked", True), ("held", True)), "ben", None, 60_000, "w", "node1", "boot"))
+
+    plain = await cluster.get(f"/lock/list?sort={sort}")
+    blocked, held = (await cluster.get(f"/lock/list?sort={sort}&blocked=true"))["locks"]
+
+    assert [row["key"] for row in plain["locks"]] == [held["key"]] == ["held"]
+    assert blocked == {"key": "blocked", "mode": None, "holders": [], "holder_count": 0, "queue_length": 1}
+
+
+async def test_the_graph_finds_locks_by_a_part_of_their_name(lined, monkeypatch):
+    """A page scans a bounded number of keys, so it can be empty and still have a cursor."""
+    monkeypatch.setattr(graph_view, "VISITED_MAX", 1)
+    pages, after = [], ""
+    while after is not None:
+        page = await lined.get(f"/lock/graph?contains=t-&after={after}")
+        pages.append([node["name"] for node in page["nodes"] if node["kind"] == "lock"])
+        after = page["next"]
+
+    assert pages == [["import-1"], [], ["report-2"], ["report-3"]]
+    assert "`contains`" in (await lined.get("/lock/graph?contains=t&key=k", status=400))["detail"]
 
 
 async def test_search_scans_a_bounded_number_of_keys_per_page(cluster, monkeypatch):
