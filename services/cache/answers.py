@@ -14,11 +14,12 @@ from mufakat_server.common.json import encode
 from mufakat_server.services.base.api.answers import Answer, NotDone
 from mufakat_server.services.base.api.call import Call
 
-from .layouts import json_of
+from .layouts import is_placeholder, json_of
 from .local.change_feed import GapReason
 from .local.coherence import Coherence
 from .local.lines import LocalLine
 from .local.parts import local_cache
+from .replicated.collection import Collection
 from .replicated.directory import State
 from .replicated.line import Line
 
@@ -70,13 +71,15 @@ class Invalidated(Answer, kw_only=True):
 
 
 class Hit(Answer, kw_only=True):
-    """The key exists. `state` is the MESI state of its line at this node."""
+    """The key exists. `state` is the MESI state of its line at this node. `placeholder` is true if `val` only
+    describes a Redis collection or a large bitmap."""
 
     hit: bool
     val: Raw
     state: State
     version: int
     source: Source
+    placeholder: bool | UnsetType = UNSET
     stale: bool | UnsetType = UNSET
 
 
@@ -126,6 +129,7 @@ class Value(Struct):
     state: State
     value: Raw
     version: int
+    placeholder: bool | UnsetType = UNSET
 
 
 class Read(Answer, kw_only=True):
@@ -142,6 +146,7 @@ class Item(Struct):
     state: State
     version: int | UnsetType = UNSET
     source: Source | UnsetType = UNSET
+    placeholder: bool | UnsetType = UNSET
 
 
 class Items(Answer, kw_only=True):
@@ -167,9 +172,13 @@ class Row(Struct, kw_only=True):
 
 class LineShown(Row, kw_only=True):
     """The metadata of a line. `states` has its MESI state at each node. `pending` lists the nodes that have
-    not acknowledged an invalidation yet, or is null if no leader replied."""
+    not acknowledged an invalidation yet, or is null if no leader replied. `with_value` adds `val` and `placeholder`
+    as in a get, and `editable`, which tells whether `/cache/edit` accepts the line."""
 
     ok: bool = True
+    val: Raw | UnsetType = UNSET
+    placeholder: bool | UnsetType = UNSET
+    editable: bool | UnsetType = UNSET
 
 
 class Listed(Answer, kw_only=True):
@@ -256,6 +265,7 @@ class Found(TypedDict, total=False):
     state: State
     version: int
     source: Source
+    placeholder: bool
     stale: bool
     lease: int
     lease_expires_in_s: float
@@ -270,8 +280,16 @@ def hit_of(coherence: Coherence, line: Line, share: int = 1) -> Found:
     """Returns the read result for a line that this node serves from its own memory (a local hit). `share` is the
     number of values in the response: the limits on how much of a Redis collection is shown are divided by it."""
     state = coherence.state_of(line)
-    value = Raw(line.value if type(line.value) is bytes else json_of(line.value, share))
-    return {"hit": True, "val": value, "state": state, "version": line.version, "source": "local"}
+    if type(line.value) is bytes:
+        return {"hit": True, "val": Raw(line.value), "state": state, "version": line.version, "source": "local"}
+    return with_value({"hit": True, "state": state, "version": line.version, "source": "local"}, line.value, share)
+
+
+def with_value(found: Found, value: bytes | Collection, share: int) -> Found:
+    found["val"] = Raw(json_of(value, share))
+    if type(value) is not bytes and is_placeholder(value, share):
+        found["placeholder"] = True
+    return found
 
 
 def get_answer_of(found: Found) -> Hit | Miss:
@@ -285,7 +303,7 @@ def item_of(key: str, found: Found) -> Item:
 def read_answer_of(found: Found) -> Read | NotFound:
     if not found["hit"]:
         return msgspec.convert(found, NotFound)
-    value = Value(found["state"], found["val"], found["version"])
+    value = Value(found["state"], found["val"], found["version"], found.get("placeholder", UNSET))
     return Read(value=value, stale=found.get("stale", UNSET))
 
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Annotated, Any, ClassVar
 
-from msgspec import Meta, Raw, Struct, field
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType, field
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.names import Name, check_name
@@ -18,7 +18,17 @@ from mufakat_server.services.base.node.context import NodeContext
 
 from . import element_cursors
 from .databases import ESCAPE, is_escaped, stored_prefixes
-from .replicated.commands import KEYS_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, TTL_MS_MAX, Change, ConditionalWrite
+from .replica import replica_of
+from .replicated.commands import (
+    KEEP_EXPIRY,
+    KEYS_MAX,
+    LEASE_MS_DEFAULT,
+    LEASE_MS_MAX,
+    TTL_MS_MAX,
+    Change,
+    ConditionalWrite,
+    EditLine,
+)
 from .replicated.tables.tags import TAGS_PER_LINE_MAX
 from .replicated.writes import INTEGER_MAX, INTEGER_MIN
 from .request_limits import limits_of
@@ -28,8 +38,10 @@ LINES_LIMIT_MAX = 1000
 #: Maximum time that a read waits for another client to compute a missing value, in seconds.
 WAIT_S_MAX = 300
 #: The operations whose bodies may exceed the setting `body_bytes_max`.
-LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
+LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.edit", "cache.mget")
 
+#: A placeholder begins with the field `$type`. This leaves room for a client that indents the JSON.
+_TYPE_FIELD_BYTES_MAX = 64
 _BYTES_BEGIN = re.compile(rb'\{ ?"\$bytes": ?"')
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_MS_MAX / 1000)]
@@ -81,8 +93,19 @@ class CommitBody(Struct, forbid_unknown_fields=True):
     ] = {}
 
 
-class KeyBody(Struct, forbid_unknown_fields=True):
+class EditBody(Struct, forbid_unknown_fields=True):
+    """An omitted field does not change."""
+
     key: Name
+    if_version: Annotated[int, Meta(ge=1, le=INTEGER_MAX)]
+    val: Raw = field(default_factory=Raw)
+    ttl: Annotated[Ttl | UnsetType | None, Meta(description="null removes the expiry")] = UNSET
+    tags: TagList | UnsetType = UNSET
+
+
+class LineQuery(Struct, forbid_unknown_fields=True):
+    key: Name
+    with_value: Annotated[bool, Meta(description="also return the value, without counting as a read")] = False
 
 
 class ReadBody(Struct, forbid_unknown_fields=True):
@@ -172,7 +195,27 @@ def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | Non
     settings = context.settings
     if len(value) > settings.value_bytes_max or len(value) > settings.cache_value_bytes_max:
         _check_size(context, value)
+    if b'"$type"' in value[:_TYPE_FIELD_BYTES_MAX] and b'"length"' in value and b'"items"' in value:
+        _check_placeholder(context, key)
     return key, value, ttl_ms_of(body.ttl), body.if_version, tags_of(context, body.tags) if body.tags else ()
+
+
+def _check_placeholder(context: NodeContext, key: str) -> None:
+    """Raises `ApiError` (400) if a write would replace a collection with the JSON that only describes it."""
+    line = replica_of(context).machine.inner.store.line(key)
+    if line is not None and not isinstance(line.value, bytes):
+        raise bad_request(
+            "The key has a Redis collection or a bitmap, and a value with `$type` only describes it. Change it "
+            "through the Redis port, or delete the key first."
+        )
+
+
+def edit_of(context: NodeContext, body: EditBody) -> EditLine:
+    key, value = key_of(context, body.key), bytes(body.val)
+    _check_size(context, value)
+    ttl_ms = KEEP_EXPIRY if body.ttl is UNSET else ttl_ms_of(body.ttl)
+    tags = None if body.tags is UNSET else tags_of(context, body.tags)
+    return EditLine(key, body.if_version, context.node_id, value, ttl_ms, tags)
 
 
 def is_copy(item: ItemBody, *, is_plain: bool, is_fill: bool = False) -> bool:

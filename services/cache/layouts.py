@@ -150,15 +150,24 @@ def json_of(value: bytes | Collection, share: int = 1) -> bytes:
     """Returns a value as JSON. `share` is the number of values in the response; they share the limits equally."""
     if isinstance(value, bytes):
         return value
-    whole_bytes_max = WHOLE_BYTES_MAX if share == 1 else SHARED_WHOLE_BYTES_MAX
     if value.kind == BITMAP:
-        if value.size > whole_bytes_max:
+        if is_placeholder(value, share):
             return encode({"$type": BITMAP, "length": value.size, "items": []})
         return encode(_bytes(b"".join(value.read(0, value.count)[1])))
     value = without_expiries(value)
     start, stop = span_of(value)
-    page = _first(value, start, min(stop, start + SHOWN_MAX // share), SHOWN_BYTES_MAX // share, whole_bytes_max)
+    stop_shown = min(stop, start + SHOWN_MAX // share)
+    page = _first(value, start, stop_shown, SHOWN_BYTES_MAX // share, _whole_bytes_max(share))
     return encode({"$type": type_of(value), "length": stop - start, "items": _items(value.kind, *page)})
+
+
+def is_placeholder(value: bytes | Collection, share: int = 1) -> bool:
+    """Returns True if `json_of` only describes the value, so that writing that JSON back would destroy the value."""
+    return not isinstance(value, bytes) and (value.kind != BITMAP or value.size > _whole_bytes_max(share))
+
+
+def _whole_bytes_max(share: int) -> int:
+    return WHOLE_BYTES_MAX if share == 1 else SHARED_WHOLE_BYTES_MAX
 
 
 def span_of(value: Collection) -> tuple[int, int]:

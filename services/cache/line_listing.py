@@ -5,11 +5,16 @@ A row shows one key and the state of each node's cached copy (MESI: modified, ex
 A listing is a linearizable read, but it does not wait until other nodes have invalidated their copies. So a row may
 show a write that is not acknowledged yet. The row's `pending` lists the nodes that may still serve the old value.
 Only the leader knows these nodes, so each listing sends it one query. Without a reply, `pending` is null.
+
+A listing is not a use: it counts no hit or miss, delays no eviction, and changes no state of a copy.
 """
 
 from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import accumulate
+
+from msgspec import UNSET, Raw
+from msgspec.structs import asdict
 
 from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.call import Call
@@ -17,10 +22,10 @@ from mufakat_server.services.base.api.search import search
 from mufakat_server.services.base.node.context import NodeContext
 
 from . import GROUP
-from .answers import Listed, Row
+from .answers import LARGE_ANSWER_BYTES, LineShown, Listed, NoLine, Row
 from .bodies import LinesQuery
 from .databases import ESCAPE, key_in, stored_prefixes
-from .layouts import type_of
+from .layouts import is_placeholder, json_of, type_of
 from .local.invalidations import pending_of
 from .reading import wait_settled
 from .replica import replica_of
@@ -33,10 +38,18 @@ from .replicated.store import LineStore
 PAGE_CHARACTERS_MAX = 1 << 20
 
 
-async def row_of(call: Call[CacheMachine], key: str) -> Row | None:
+async def line_of(call: Call[CacheMachine], key: str, *, with_value: bool) -> LineShown | NoLine:
     store = await current_store(call, [key])
-    rows = await _with_pending(call.context, _rows(call.context, store, [key]))
-    return rows[0] if rows else None
+    line, rows = store.line(key), _rows(call.context, store, [key])
+    if line is None or not rows:
+        return NoLine()
+    shown = LineShown(**asdict((await _with_pending(call.context, rows))[0]))
+    if with_value:
+        value = json_of(line.value)
+        call.has_large_answer = len(value) > LARGE_ANSWER_BYTES
+        shown.val, shown.placeholder = Raw(value), is_placeholder(line.value) or UNSET
+        shown.editable = isinstance(line.value, bytes)
+    return shown
 
 
 async def page_of(call: Call[CacheMachine], query: LinesQuery) -> Listed:

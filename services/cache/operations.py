@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import aclosing
 from typing import Any, TypeVar, get_args
 
-import msgspec
 from msgspec import UNSET, Raw
 from msgspec.structs import replace
 
@@ -29,7 +28,7 @@ from .element_cursors import check_cursor
 from .elements import elements_of
 from .eviction_settings import watch_evictions
 from .layouts import BITMAP
-from .line_listing import page_of, row_of
+from .line_listing import line_of, page_of
 from .local.change_feed import Changes
 from .local.coherence import Coherence
 from .local.filling import FillCoordinator
@@ -211,6 +210,22 @@ async def incr(call: Call[CacheMachine], body: bodies.IncrBody) -> answers.Count
 
 
 @cache.answers(
+    "cache.edit",
+    post("/cache/edit"),
+    names=keys_in(lambda body: (body.key,), tags=lambda body: body.tags or ()),
+    refuses=(*WRITE, "version_mismatch"),
+    example=_KEY | {"if_version": 7, "val": _VALUE},
+)
+async def edit(call: Call[CacheMachine], body: bodies.EditBody) -> answers.Written | NotKept:
+    """Change the value, the expiry or the tags of a key, and keep the rest.
+
+    The key keeps its protection from eviction. A Redis collection or a bitmap cannot be edited.
+    """
+    command = bodies.edit_of(call.context, body)
+    return done_of(await write(call, command, len(command.key) + len(command.value)), answers.Written)
+
+
+@cache.answers(
     "cache.mget",
     post("/cache/mget"),
     names=keys_in(lambda body: body.keys),
@@ -315,10 +330,12 @@ async def elements(call: Call[CacheMachine], body: bodies.ElementsQuery) -> answ
 
 
 @cache.answers("cache.line", get("/cache/line"), names=ONE_KEY, refuses=READ, example=_KEY)
-async def line(call: Call[CacheMachine], body: bodies.KeyBody) -> answers.LineShown | answers.NoLine:
-    """Show the metadata of one cache line, and which nodes cache it."""
-    row = await row_of(call, bodies.key_of(call.context, body.key))
-    return answers.NoLine() if row is None else msgspec.convert(row, answers.LineShown, from_attributes=True)
+async def line(call: Call[CacheMachine], body: bodies.LineQuery) -> answers.LineShown | answers.NoLine:
+    """Show the metadata of one cache line, and which nodes cache it.
+
+    The request counts as no hit, miss or use, even with `with_value`.
+    """
+    return await line_of(call, bodies.key_of(call.context, body.key), with_value=body.with_value)
 
 
 @cache.answers("cache.lines", get("/cache/lines"), names=NO_NAMES, refuses=READ, example={"prefix": "user:"})

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import repeat
 
-from msgspec import Raw, Struct
+from msgspec import Struct
 from msgspec.structs import replace
 
 from mufakat_server.common.api_error import ApiError, bad_request
@@ -28,9 +28,8 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.command import Command, ResultT
 
-from .answers import Found, Item, hit_of, item_of
+from .answers import Found, Item, hit_of, item_of, with_value
 from .bodies import KeysBody, ReadBody, key_of, lease_ms_of
-from .layouts import json_of
 from .local.coherence import Coherence
 from .local.lines import LocalLine
 from .local.parts import local_cache
@@ -332,8 +331,8 @@ def _filled(coherence: Coherence, key: str, result: ReadResult, share: int = 1) 
         return _ABSENT
     version = result["version"]
     coherence.grant(key, version)
-    raw = Raw(json_of(value, share))
-    return {"hit": True, "val": raw, "state": result["state"], "version": version, "source": result["source"]}
+    found: Found = {"hit": True, "state": result["state"], "version": version, "source": result["source"]}
+    return with_value(found, value, share)
 
 
 def _count_reads(context: NodeContext, results: Sequence[Found | ReadResult]) -> None:

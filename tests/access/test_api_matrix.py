@@ -106,6 +106,7 @@ REQUESTS = {
     "cache.read": ("reader", {"key": "@key"}),
     "cache.delete": ("client", {"key": "@key"}),
     "cache.renew": ("client", {"key": "@key", "lease": 1, "lease_ttl": 1}),
+    "cache.edit": ("client", {"key": "@edited", "if_version": 1, "val": 1, "tags": ["@tag"]}),
     "cache.incr": ("client", {"key": "@count"}),
     "cache.mget": ("reader", {"keys": ["@a", "@b"]}),
     "cache.mput": ("client", {"items": [ITEM]}),
@@ -121,9 +122,10 @@ REQUESTS = {
     "queue.history": ("reader", {"queue": "@q"}),
     "cache.history": ("reader", {"prefix": "@"}),
 }
-#: These requests pass the access checks, and then fail: the cluster is healthy, and has no such node.
+#: These requests pass the access checks, and then fail: the cluster is healthy, and has no such node or key.
 FAILING = {
     "admin.repair": 400,
+    "cache.edit": 409,
     "admin.transfer_leader": 409,
     **dict.fromkeys(("admin.begin_restore", "admin.restore_part", "admin.finish_restore", "admin.undo_restore"), 409),
 }

@@ -171,7 +171,7 @@ WAITING_GROUPS_SINCE = 21
 
 # Version 22.
 
-# Lock: `ForceRelease.max_token`.
+# Lock: `ForceRelease.max_token`. Cache: `EditLine`.
 
 
 class UnknownCommand(ValueError):

@@ -12,7 +12,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 
 from .. import GROUP
-from ..replicated.commands import KEYS_MAX, ConditionalWrite, Delete, Incr, Put, PutItem, PutMany
+from ..replicated.commands import KEYS_MAX, ConditionalWrite, Delete, EditLine, Incr, Put, PutItem, PutMany
 from ..replicated.directory import M
 from ..replicated.results import WriteResult
 from .coherence import Coherence
@@ -26,7 +26,7 @@ NEARLY_FULL_DIVISOR = 16
 #: At a sharer, a batch waits at most this long for the results of earlier batches.
 BATCH_WAIT_S_MAX = 0.01
 
-WriteCommand = Put | PutMany | ConditionalWrite | Delete | Incr
+WriteCommand = Put | PutMany | ConditionalWrite | Delete | Incr | EditLine
 
 
 class WriteBatcher:

@@ -380,6 +380,23 @@ class Incr(Command[IncrResult], frozen=True):
     initial_ttl_ms: int | None = None
 
 
+class EditLine(Command[WriteResult], frozen=True):
+    """Changes a string that has the version `if_version`. The line keeps all that the command does not name,
+    including its protection from eviction."""
+
+    OP = "edit_line"
+    DESCRIPTION = Description("cache.edit", "key", _key)
+    SINCE = 22
+    key: str
+    if_version: int
+    node: str
+    value: bytes = KEEP_VALUE
+    #: None removes the expiry.
+    ttl_ms: int | None = KEEP_EXPIRY
+    #: None keeps the tags.
+    tags: tuple[str, ...] | None = None
+
+
 class Invalidate(Command[InvalidateResult], frozen=True):
     """Removes all values with `tag` and counts them. With `exact`, the count omits expired and invalidated lines."""
 

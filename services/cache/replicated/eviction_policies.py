@@ -25,6 +25,9 @@ CATEGORIES = range(EXPIRING_COPY + 1)
 COPY_CATEGORIES = (COPY, EXPIRING_COPY)
 PINNED_CATEGORIES = frozenset({PINNED, PINNED_EXPIRING, LOCK})
 PERMANENT_CATEGORIES = (PERMANENT, CLAIMED)
+#: The category of a line after an edit has given it an expiry, or has removed its expiry. Others stay as they are.
+WITH_EXPIRY = {PLAIN: EXPIRING, PERMANENT: EXPIRING, CLAIMED: EXPIRING, PINNED: PINNED_EXPIRING, COPY: EXPIRING_COPY}
+WITHOUT_EXPIRY = {EXPIRING: PLAIN, PINNED_EXPIRING: PINNED, LOCK: PINNED, EXPIRING_COPY: COPY}
 #: A claimed value above this size is cached data, not a lock. It must not fill the quota of protected lines.
 CLAIMED_BYTES_MAX = 1024
 

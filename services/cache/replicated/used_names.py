@@ -9,6 +9,7 @@ from .commands import (
     Barrier,
     ConditionalWrite,
     Delete,
+    EditLine,
     Fill,
     FillMany,
     Incr,
@@ -25,8 +26,8 @@ from .commands import (
 #: These commands change only their `written_names`, apart from evicting lines and removing dead or tagged ones. They
 #: also leave the eviction policy and the clocks unchanged.
 PREDICTABLE = frozenset({
-    Barrier, ConditionalWrite, Delete, Fill, FillMany, Incr, Invalidate, MarkUsed, Put, PutMany, RenewLeases,
-    ReturnLeases, SetSubscriptions,
+    Barrier, ConditionalWrite, Delete, EditLine, Fill, FillMany, Incr, Invalidate, MarkUsed, Put, PutMany,
+    RenewLeases, ReturnLeases, SetSubscriptions,
 })  # fmt: skip
 
 
@@ -44,7 +45,7 @@ def read_names(command: Command | None) -> Sequence[str]:
 
 
 def written_names(command: Command | None) -> Sequence[str]:
-    if isinstance(command, Put | Delete | Incr):
+    if isinstance(command, Put | Delete | Incr | EditLine):
         return (command.key,)
     if isinstance(command, ConditionalWrite | PutMany):
         return [each[0] for each in (command.changes if isinstance(command, ConditionalWrite) else command.items)]
@@ -61,4 +62,4 @@ def count_keys(command: Command) -> int:
         return len(command.items)
     if isinstance(command, FillMany):
         return len(command.keys)
-    return 1 if isinstance(command, (Put, Fill, Delete, Incr, Invalidate, Barrier)) else 0
+    return 1 if isinstance(command, (Put, Fill, Delete, Incr, EditLine, Invalidate, Barrier)) else 0

@@ -1,4 +1,4 @@
-"""Applies the simple writes of the JSON interfaces: `Put`, `PutMany`, `Incr` and `Delete`."""
+"""Applies the simple writes of the JSON interfaces: `Put`, `PutMany`, `Incr`, `EditLine` and `Delete`."""
 
 import re
 from operator import itemgetter
@@ -6,10 +6,20 @@ from operator import itemgetter
 from mufakat_server.raft.state_machine import ApplyContext
 
 from . import eviction, line_changes
-from .commands import Delete, Incr, Put, PutMany
+from .commands import KEEP_EXPIRY, Delete, EditLine, Incr, Put, PutMany
 from .conditional_writes import mismatch, version_of
 from .directory import I, M
-from .eviction_policies import COPY, EXPIRING, EXPIRING_COPY, PERMANENT, PERMANENT_CATEGORIES, PLAIN
+from .eviction_policies import (
+    COPY,
+    EXPIRING,
+    EXPIRING_COPY,
+    LOCK,
+    PERMANENT,
+    PERMANENT_CATEGORIES,
+    PLAIN,
+    WITH_EXPIRY,
+    WITHOUT_EXPIRY,
+)
 from .expiry_and_invalidation import invalidate_key_tags
 from .line import Line, Written
 from .results import DeleteResult, IncrResult, WriteResult, rejected
@@ -21,6 +31,7 @@ INTEGER_MAX = 2**63 - 1
 
 #: The category of a written value, by whether it is a copy and whether it expires.
 _CATEGORIES = ((PLAIN, EXPIRING), (COPY, EXPIRING_COPY))
+_NOT_EDITABLE = "The key has a Redis collection or a bitmap; change it through the Redis port."
 _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
 
 
@@ -88,6 +99,28 @@ def incr(store: LineStore, context: ApplyContext, command: Incr) -> IncrResult:
     if eviction.is_over(store):
         eviction.make_room(store, context)
     return {"ok": True, "value": number, "version": context.index, "state": M}
+
+
+def edit(store: LineStore, context: ApplyContext, command: EditLine) -> WriteResult:
+    line = line_changes.live(store, context, command.key)
+    if line is None or line.version != command.if_version:
+        return mismatch(command.key, line)
+    if not isinstance(line.value, bytes):
+        return {"ok": False, "reason": "bad_request", "detail": _NOT_EDITABLE}
+    category, (expires_at, date_ms) = line.category, store.expiry_of(line)
+    if command.ttl_ms != KEEP_EXPIRY:
+        expires_at, date_ms = None if command.ttl_ms is None else store.time_ms + command.ttl_ms, None
+        category = (WITHOUT_EXPIRY if expires_at is None else WITH_EXPIRY).get(category, category)
+    tags = line.tags if command.tags is None else tuple(command.tags)
+    is_lock = line.is_lock and category == LOCK
+    written = Written(command.key, command.value or line.value, tags, expires_at, date_ms, category, is_lock)
+    if refusal := eviction.refusal(store, context, (command.key,), (written,)):
+        return refusal
+    invalidate_key_tags(store, context, [command.key])
+    line_changes.write(store, context, (written,), command.node)
+    if eviction.is_over(store):
+        eviction.make_room(store, context)
+    return {"ok": True, "version": context.index, "state": M}
 
 
 def delete(store: LineStore, context: ApplyContext, command: Delete) -> DeleteResult:

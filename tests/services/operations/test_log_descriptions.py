@@ -90,6 +90,7 @@ EXAMPLES: list[tuple[Command, str]] = [
     (lines.Delete("k"), "cache.delete k"),
     (lines.Delete("k", if_version=1), "cache.delete k"),
     (lines.Incr("k", 5, S), "cache.incr k"),
+    (lines.EditLine("k", 5, S, S.encode(), tags=(S,)), "cache.edit k"),
     (lines.Invalidate("t"), "cache.invalidate t"),
     (lines.RenewLeases((("k", 5),), 5), "cache.renew k"),
     (lines.ReturnLeases((("k", 5, 5),)), "cache.return_lease k"),
