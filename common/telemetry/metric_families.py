@@ -60,6 +60,10 @@ class Histogram:
         self.counts[bisect_left(self._bounds, value)] += 1
         self.sum += value
 
+    def observe_many(self, value: float, count: int) -> None:
+        self.counts[bisect_left(self._bounds, value)] += count
+        self.sum += value * count
+
     def set_to_sum(self, parts: Collection["Histogram"]) -> None:
         """Replaces all observations with those of `parts`, which must not be empty."""
         self.counts = [sum(counts) for counts in zip(*(each.counts for each in parts), strict=True)]

@@ -10,7 +10,7 @@ The module `stalls` limits the attempts of a command that has itself ended the t
 """
 
 import asyncio
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from functools import partial
 from itertools import count
@@ -53,6 +53,7 @@ class Forwarder:
         self._receiver = receiver
         self._stalls = StallReports(context)
         self._loop = asyncio.get_running_loop()
+        self._latency = context.metrics.raft_propose_seconds.labels(GROUP)
         self._numbers = count(1)
         self._queued: deque[Pending] = deque()
         self._sent: dict[int, Pending] = {}
@@ -76,7 +77,8 @@ class Forwarder:
         commands, the remaining commands did not run. Only a transaction with watched keys may get no outcome.
         """
         request.number = next(self._numbers)
-        pending = Pending(request, self._loop.create_future(), on_done, self._node.now_ms())
+        now_ms = self._node.now_ms()
+        pending = Pending(request, self._loop.create_future(), on_done, now_ms, now_ms)
         if self._context.starting:
             self._context.background.start("wait for the start", self._queue_once_started(pending))
         else:
@@ -117,7 +119,7 @@ class Forwarder:
         node, term = self._node, self._node.term
         self._seen_index = node.applied_index()
         if self._applied:
-            self._answer_released()
+            self._answer_released(now_ms)
         if self._term != term and node.has_applied_term():
             self._follow_term(now_ms)
         if self._term == term and (self._queued or self._withdrawn):
@@ -198,14 +200,19 @@ class Forwarder:
         if removed_index > self._seen_index:
             self._give_up("a snapshot replaced the request's log entry")
 
-    def _answer_released(self) -> None:
+    def _answer_released(self, now_ms: int) -> None:
         context, released_index = self._context, self._node.released_index()
+        #: Number of commands by the time of their submission. Those of one millisecond need only one observation.
+        commands: defaultdict[int, int] = defaultdict(int)
         while self._applied and self._applied[0].replied.index <= released_index:
             applied, served = self._applied.popleft(), context.metrics.served
             local_cache(context).coherence.grant_all(applied.keys, applied.replied.index)
             for pending, reply in applied.answers:
                 served.cache_writes += reply.changes
+                commands[pending.submitted_ms] += 1 if pending.request.is_transaction else len(reply.outcomes)
                 pending.answer(context, applied.replied, reply)
+        for submitted_ms in commands:
+            self._latency.observe_many(max(0, now_ms - submitted_ms) / 1000, commands[submitted_ms])
 
     # Failures
 

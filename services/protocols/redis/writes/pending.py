@@ -23,7 +23,8 @@ class Pending(Struct, eq=False):
     request: CommandRequest
     answered: asyncio.Future[list[Any]]
     on_done: OnDone | None
-    #: The local time at which the request was queued.
+    #: The local time at which the request was submitted, and at which it was last queued.
+    submitted_ms: int
     since_ms: int
     #: True if the request should not run any more.
     is_withdrawn: bool = False

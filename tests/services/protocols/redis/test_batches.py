@@ -29,6 +29,19 @@ async def test_concurrent_commands_share_an_entry(redis):
     assert redis.cluster.log.index - before <= 3
 
 
+async def test_each_write_counts_in_the_write_latency_of_its_node(redis, other):
+    """A transaction is one write."""
+
+    def count(node):
+        return redis.cluster.metric("raft_propose_seconds_count", node, group="cache") or 0
+
+    await other.together(*(("SET", "k", number) for number in range(30)))
+    await other.together(("MULTI",), ("INCR", "k"), ("INCR", "k"), ("EXEC",))
+    await other("GET", "k")
+
+    assert (count("node1"), count("node2")) == (0, 31)
+
+
 async def test_the_leader_reuses_its_collections_and_then_forgets_them(redis, client, other, monkeypatch):
     """The batches of two nodes run on top of each other."""
     found, matches = [], Precomputed.matches
