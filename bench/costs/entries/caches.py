@@ -13,6 +13,7 @@ from mufakat_server.services.cache.replicated.commands import (
     ConditionalWrite,
     DecideLarge,
     Delete,
+    EditLine,
     Fill,
     FillMany,
     Incr,
@@ -83,6 +84,14 @@ def gone() -> Group:
         group.apply(Fill(f"absent-{number}", "n1", MINUTE_MS, "boot", ""))
     group.apply(Invalidate("tag"))
     return group
+
+
+def edit() -> Ready:
+    group = full()
+    group.apply(Put("k", b"1", "n1"))
+    line = group.machine.inner.store.line("k")
+    group.machine.limits.set((("bytes_max", 1 << 20),))
+    return Ready(group, (EditLine("k", line.version, "n1", VALUE),))
 
 
 def evict(command: Put | Incr | PutMany | ConditionalWrite) -> Ready:
@@ -187,6 +196,7 @@ CASES = (
     Case("write one more of 700,000 lines", (Put,), grow),
     Case("write a large line where lines of 16 tags are evicted", (Put,), partial(evict, Put("k", VALUE, "n1"))),
     Case("count where lines of 16 tags are evicted", (Incr,), partial(evict, Incr("k", 1, "n1"))),
+    Case("edit a line where lines of 16 tags are evicted", (EditLine,), edit),
     Case("write 1,000 lines of 16 tags where lines are swept", (PutMany,), partial(sweep, PutMany(tagged(0), "n1"))),
     Case(
         "commit 1,000 such lines where lines are swept",
