@@ -8,10 +8,11 @@ So are the calls that a thread pool makes directly, as in `pool.submit(lock.__en
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
 from inspect import CO_GENERATOR
-from threading import current_thread
+from threading import Thread, current_thread
 from types import CodeType, FrameType
 from weakref import WeakKeyDictionary
 
@@ -44,6 +45,24 @@ def current_caller() -> Caller:
     if caller is None or caller.thread is not current_thread():
         _CALLER.set(caller := Caller())
     return caller
+
+
+_CLOSING_THREAD: ContextVar[Thread | None] = ContextVar("mufakat_closing_thread", default=None)
+
+
+@contextmanager
+def closing_in_this_thread() -> Iterator[None]:
+    """Encloses the close of a sync client. The task that closes it inherits the context."""
+    before = _CLOSING_THREAD.set(current_thread())
+    try:
+        yield
+    finally:
+        _CLOSING_THREAD.reset(before)
+
+
+def is_other_thread(asker: object) -> bool:
+    """Returns True if the owner of a lock is a caller in another thread than the one that closes the client."""
+    return isinstance(asker, Caller) and asker.thread is not _CLOSING_THREAD.get()
 
 
 def _may_leave_block_open(code: CodeType) -> bool:

@@ -66,6 +66,11 @@ class Body:
         """True if the current task is the task that runs the body."""
         return self._task is asyncio.current_task()
 
+    @property
+    def is_cancelled(self) -> bool:
+        """True if anyone has cancelled the task since the start of the body."""
+        return self._task.cancelling() > self._cancelling
+
     def stop(self) -> None:
         """Cancels the body."""
         # The body itself may call `stop`. A direct `cancel` could then take effect at an await after the block.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, overload
@@ -205,23 +206,26 @@ class Client(ClientBase):
         """Returns the cache. `prefix` is prepended to every key."""
         return Cache(self, prefix)
 
-    async def run(self, *, drain: float = DRAIN_SECONDS) -> None:
-        """Runs all workers registered on this client's queues, until the task is cancelled or SIGTERM arrives.
+    async def run(self, *, drain: float = DRAIN_SECONDS, stop: asyncio.Event | None = None) -> None:
+        """Runs all workers registered on this client's queues, until `stop` is set or SIGTERM arrives.
 
-        On cancellation, the messages of async functions are requeued immediately. Running threads finish first.
+        The workers then *drain*: they take no new message, running jobs may finish, and the rest is requeued. On
+        cancellation, the messages of async functions are requeued immediately. Running threads finish first.
 
-        SIGTERM is handled only in the main thread, and only if the program has no handler for it. Running jobs may
-        then finish, the rest is requeued, and the process ends by that signal.
+        SIGTERM is handled if the main thread calls `run`, and the program has no handler for it. After the drain,
+        the program has five seconds to exit.
 
         Args:
-            drain: seconds that running jobs get after SIGTERM, or after a job has failed with `sys.exit`.
+            drain: seconds that running jobs get after `stop` or SIGTERM, or after a job has failed with `sys.exit`.
+            stop: makes this call drain and return. It waits for threads even after the drain time.
 
         Raises:
             RuntimeError: no worker is registered.
             MufakatError: access to a queue was denied, or no node was reachable at the start.
-            SystemExit: a job has called `sys.exit`.
+            SystemExit: a job has called `sys.exit`. Or SIGTERM has arrived, and all workers of the process have
+                drained; the code is then 143.
         """
-        await Run(self, self.workers, drain).run_until_sigterm()
+        await Run(self, self.workers, drain).run_until(stop)
 
 
 def connect(

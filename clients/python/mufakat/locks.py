@@ -16,9 +16,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping
+from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import ceil
+from threading import current_thread, main_thread
 from types import MappingProxyType, TracebackType
 from typing import Any, TypeVar
 
@@ -26,11 +28,12 @@ from ._arguments import seconds, text
 from ._client_base import ClientBase, Holder
 from ._clock import now_s
 from ._hold_checks import RECHECK_SECONDS
+from ._locking import exiting
 from ._locking.blocks import Blocks, generator_frame
 from ._locking.waiting import wait_for_lock
 from ._locking.watching import LockHolder as LockHolder
 from ._locking.watching import watch_holders
-from ._owners import Caller
+from ._owners import Caller, is_other_thread
 from ._tasks import Body
 from .backoff import BETWEEN_CALLS
 from .errors import AlreadyDone, Deadlock, LockLost, LockTimeout, MufakatError, Unavailable
@@ -99,6 +102,10 @@ class Held(Holder):
         self._loop = asyncio.get_running_loop()
         self._asker = asker or asyncio.current_task()
         self._body: Body | None = None
+        #: True if the hold belongs to a `with` block of the sync client.
+        self._has_thread_block = False
+        #: Exists once `_recall` has told the owner to stop, and is set when the owner has released the lock.
+        self._returned: asyncio.Event | None = None
         self._lost = asyncio.Event()
         self._is_released = False
         #: True once the cluster has confirmed that the period is done.
@@ -169,15 +176,24 @@ class Held(Holder):
             self._end_timers()
             for key in self.tokens:
                 self._client.owners.end(self._asker, key)
-            if not self.lost and done:
-                # Wait for the confirmation: if the process exits before `done` is stored, the work may run again.
-                await self._client.see_through(self._end_period(), self._until_s - now_s())
-                if not self._is_done:
-                    self._lost.set()
-            elif not self.lost or len(self.tokens) > 1:
-                # If one of several locks is lost, the others must still be released.
-                await self._client.see_through(self._release(), RELEASE_SECONDS)
+            try:
+                await self._send_release(done=done)
+            finally:
+                exiting.remove_leader(self._recall)
+                if self._returned is not None:
+                    self._returned.set()
         return not self.lost
+
+    async def _send_release(self, *, done: bool) -> None:
+        is_recalled = self._returned is not None and not self._client.unbound_calls.nodes.is_closed
+        if not self.lost and done:
+            # Wait for the confirmation: if the process exits before `done` is stored, the work may run again.
+            await self._client.see_through(self._end_period(), self._until_s - now_s())
+            if not self._is_done:
+                self._lost.set()
+        elif not self.lost or is_recalled or len(self.tokens) > 1:
+            # If one of several locks is lost, the others must still be released.
+            await self._client.see_through(self._release(), RELEASE_SECONDS)
 
     def on_lost(self) -> None:
         """Checks the lock after a lost connection, because the cluster may return without it."""
@@ -188,8 +204,41 @@ class Held(Holder):
         if self._body is not None and self._body.is_current_task:
             # The task that holds the lock is closing the client. Do not cancel it: it gets `LockLost` on exit.
             self._body = None
-        self._mark_lost()
-        self._client.background.start(self._release(), f"mufakat releases {self.key}")
+        in_thread = is_other_thread(self._asker)
+        # A program that closes its client has finished with its locks. After SIGTERM, it may not have.
+        if (in_thread and self._has_thread_block) or (exiting.has_begun() and (in_thread or self._body is not None)):
+            self._recall()
+        else:
+            self._mark_lost()
+            self._client.background.start(self._release(), f"mufakat releases {self.key}")
+
+    def _recall(self) -> None:
+        """Marks the lock as lost, but leaves its release to the owner, whose code may still be running."""
+        if self._returned is None and not self._is_released:
+            self._returned = asyncio.Event()
+            if self._body is not None:
+                # Cancel once, and before `sleep_or_lost` returns. Otherwise that could interrupt the block's cleanup.
+                if not self._body.is_cancelled:
+                    self._body.stop()
+                self._body = None
+            self._mark_lost()
+            self._client.background.start(self._wait_returned(self._returned), f"mufakat waits for {self.key}")
+
+    async def _wait_returned(self, returned: asyncio.Event) -> None:
+        """Runs in the background, so that a closing client waits for it."""
+        try:
+            if exiting.has_begun():
+                # If the owner does not stop, the lock must outlast the process, but not by a whole TTL.
+                with suppress(MufakatError):
+                    await _for_each(self.tokens, self._renew_until_exit)
+            await returned.wait()
+        finally:
+            if not self._is_released:
+                logger.warning("the lock %r is left to expire, because its block is still running", self.key)
+
+    async def _renew_until_exit(self, key: str) -> None:
+        body = {"key": key, "client_id": self.owner, "token": self.tokens[key], "ttl": exiting.seconds_left()}
+        await self._client.calls.ask("lock.renew", body, changes=False)
 
     async def _end_period(self) -> None:
         body = {"key": self.key, "client_id": self.owner, "token": self.token, "done": True}
@@ -252,6 +301,8 @@ class Held(Holder):
     def _mark_lost(self) -> None:
         self._end_timers()
         self._lost.set()
+        if self._returned is None:
+            exiting.remove_leader(self._recall)
         if self._body is not None:
             self._body.stop()
 
@@ -297,7 +348,7 @@ class Lock:
         if slots is not None:
             self._mode = {"slots": slots, "take": take}
         self._value = text(value, "value")
-        self._is_separate = False
+        self._is_separate = self._is_leading = False
         self._blocks: Blocks[tuple[Held, Body]] = Blocks(self.key)
 
     async def acquire(self) -> Held:
@@ -313,6 +364,14 @@ class Lock:
         return await self._acquire_as(asyncio.current_task())
 
     async def _acquire_as(self, asker: object) -> Held:
+        if not self._is_leading:
+            return await self._acquire_with_name(asker)
+        with exiting.candidacy():
+            held = await self._acquire_with_name(asker)
+        exiting.add_leader(held._recall)
+        return held
+
+    async def _acquire_with_name(self, asker: object) -> Held:
         if self._is_separate:
             asker = Caller()
         try:
@@ -358,7 +417,7 @@ class Lock:
         if "slots" in self._mode:
             raise ValueError("`lead` requires an exclusive lock; omit `slots`.")
         lock = self._copy()
-        lock._wait, lock._mode = None, {"mode": "exclusive"}
+        lock._wait, lock._mode, lock._is_leading = None, {"mode": "exclusive"}, True
         return lock
 
     def _copy(self) -> Lock:
@@ -478,14 +537,25 @@ class Lock:
 class Leadership:
     """An async context manager that waits until this process is the leader.
 
-    If leadership is lost, the block is cancelled and the program continues after it without an error.
+    If leadership is lost, the block is cancelled and the program continues after it without an error. That also
+    happens when the workers of the process have drained after SIGTERM, and no block starts afterwards.
     """
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock
 
     async def __aenter__(self) -> Held:
-        return await self._lock.__aenter__()
+        try:
+            held = await self._lock.__aenter__()
+        except Unavailable:
+            if not exiting.has_begun():
+                raise
+            if current_thread() is main_thread():
+                # Wait for the cancellation, like any candidate. An error would disturb the cleanup in this loop.
+                await asyncio.Event().wait()
+            raise SystemExit(exiting.EXIT_CODE) from None
+        exiting.on_entered(held._recall)
+        return held
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

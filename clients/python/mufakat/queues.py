@@ -6,6 +6,7 @@ time. `_working` runs the workers.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime
@@ -428,6 +429,6 @@ class Worker(Generic[Arguments]):
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any:
         return self._handler.function(*args, **options)
 
-    async def run(self, *, drain: float = DRAIN_SECONDS) -> None:
+    async def run(self, *, drain: float = DRAIN_SECONDS, stop: asyncio.Event | None = None) -> None:
         """Like `Client.run`, for this worker only. With `mufakat.sync`, use `Client.run` instead."""
-        await Run(self.queue.client, [self._handler], drain).run_until_sigterm()
+        await Run(self.queue.client, [self._handler], drain).run_until(stop)

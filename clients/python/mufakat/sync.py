@@ -11,11 +11,10 @@ so call `Held.ensure_held` before a side effect. `Worker` is not wrapped: its `r
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from threading import Event
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -23,6 +22,7 @@ import mufakat
 
 from ._arguments import several
 from ._client_base import TIMEOUT_SECONDS
+from ._owners import closing_in_this_thread
 from ._sync.cache import Cache as Cache
 from ._sync.locks import Held as Held
 from ._sync.locks import Leadership as Leadership
@@ -32,14 +32,13 @@ from ._sync.queues import Message as Message
 from ._sync.queues import Queue as Queue
 from ._sync.queues import Queues as Queues
 from ._threads import Portal
+from ._working.blocking import run_blocking
 from ._working.job_runner import current_message as current_message
-from ._working.run import DRAIN_SECONDS, Run
-from ._working.sigterm import listening
+from ._working.run import DRAIN_SECONDS
 from .backoff import Backoff
 from .caches import Change as Change
 from .caches import Versioned as Versioned
 from .errors import LockLost as LockLost
-from .errors import Unavailable
 from .holds import Hold as Hold
 from .locks import LockHolder as LockHolder
 from .messages import RETRY, Payload
@@ -212,38 +211,22 @@ class Client:
         """Starts `work` with the underlying asyncio client, and returns a future for its result."""
         return self._portal.begin(work(self._client))
 
-    def run(self, *, drain: float = DRAIN_SECONDS) -> None:
+    def run(self, *, drain: float = DRAIN_SECONDS, stop: Event | None = None) -> None:
         """Runs all workers until Ctrl-C, then waits for running handlers. A second Ctrl-C skips the wait.
 
-        `mufakat.Client.run` describes SIGTERM and `drain`.
+        `mufakat.Client.run` describes SIGTERM, `drain` and `stop`, which is a `threading.Event` here.
         """
-
-        async def start() -> tuple[Run, asyncio.Task[None]]:
-            run = Run(self._client, self._client.workers, drain)
-            return run, asyncio.create_task(run.run())
-
-        async def see() -> None:
-            await asyncio.wait({running})
-            await running
-
-        async def stop() -> None:
-            running.cancel()
-            await asyncio.wait({running})
-
-        run, running = self._portal.run(start())
-        with listening(run):
-            try:
-                self._portal.run(see())
-            except BaseException:
-                with suppress(Unavailable):
-                    self._portal.run(stop())
-                raise
+        run_blocking(self._portal, self._client, drain, stop)
 
     def close(self) -> None:
-        """Releases held locks, finishes pending background requests, and disconnects."""
+        """Releases held locks, finishes pending background requests, and disconnects.
+
+        A lock whose block runs in another thread is lost. It is released only if that block ends within two seconds.
+        """
         if not self._portal.is_stopped:
             try:
-                self._portal.run(self._client.close())
+                with closing_in_this_thread():
+                    self._portal.run(self._client.close())
             finally:
                 self._portal.stop()
 

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 OURS = (*LIBRARY, "command")
 #: How each kind reports that SIGTERM has stopped it.
-TERMINATED = {"async": -signal.SIGTERM, "sync": -signal.SIGTERM, "command": 143, "celery": 0, "taskiq": 0}
+TERMINATED = {"async": 143, "sync": 143, "command": 143, "celery": 0, "taskiq": 0}
 
 
 def kinds(*names, at_night=()):
@@ -132,7 +132,7 @@ def test_second_sigterm_ends_the_drain(workers):
         wait_until(lambda: "is stopping" in worker.output())
         worker.stop()
 
-        assert worker.wait(30) == TERMINATED[workers.kind]
+        assert worker.wait(30) == (-signal.SIGTERM if workers.kind in LIBRARY else 143)
 
 
 @kinds(*KINDS, at_night=KINDS)

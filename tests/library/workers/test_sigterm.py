@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import textwrap
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -17,9 +18,11 @@ from tests.library.scripted import concurrently, scripted
 #: The start of each test program.
 PROGRAM = """
 import asyncio, multiprocessing, os, signal, sys, threading, time
-import mufakat, mufakat.sync
+import atexit, mufakat, mufakat.sync
+from mufakat._working import sigterm
 
 NODE, QUEUE = sys.argv[1:]
+atexit.register(print, "atexit")
 """
 AS_PROCESS_1 = ("unshare", "--pid", "--fork")
 
@@ -67,7 +70,7 @@ async def test_invalid_drain_time_is_rejected(drain):
 
 
 @pytest.mark.long
-def test_process_ends_after_the_jobs_of_all_clients_and_runs_no_further_code(started):
+def test_program_cleans_up_after_the_jobs_of_all_clients(started):
     text = """
         idle, busy = mufakat.connect(NODE), mufakat.connect(NODE)
         idle.queue(QUEUE + " idle").worker(print)
@@ -76,14 +79,13 @@ def test_process_ends_after_the_jobs_of_all_clients_and_runs_no_further_code(sta
         async def job(_):
             os.kill(os.getpid(), signal.SIGTERM)
             await asyncio.sleep(0.3)
-            sys.stdout = open(1, "w")
             print("finished")
 
         async def work(client):
             try:
                 await client.run()
             finally:
-                print("returned")
+                print("finally")
 
         async def main():
             await asyncio.gather(work(idle), work(busy))
@@ -91,8 +93,160 @@ def test_process_ends_after_the_jobs_of_all_clients_and_runs_no_further_code(sta
         asyncio.run(main())
     """
     with started(text) as worker:
-        assert worker.wait(30) == -signal.SIGTERM
-    assert worker.output().splitlines()[1:] == ["finished"]
+        assert worker.wait(30) == 143
+    assert worker.output().splitlines()[1:] == ["finished", "finally", "finally", "atexit"]
+
+
+#: A leader as in the manual, in three forms, and a job that sends SIGTERM as soon as there is one.
+LEADERS = """
+    mk, threads, leads = mufakat.connect(NODE), mufakat.sync.connect(NODE), threading.Event()
+
+    async def lead(client=mk):
+        while True:
+            async with client.lock(QUEUE, ttl=3_600).lead() as me:
+                try:
+                    leads.set()
+                    await me.sleep_or_lost(3_600)
+                finally:
+                    await asyncio.sleep(0.05)
+                    print("stepped down", holders())
+
+    def lead_in_thread():
+        while True:
+            with threads.lock(QUEUE, ttl=3_600).lead() as me:
+                leads.set()
+                me.sleep_or_lost(3_600)
+                time.sleep(0.05)
+                print("stepped down", holders())
+
+    def lead_in_loop():
+        asyncio.run(lead(mufakat.connect(NODE)))
+
+    def holders():
+        return len(next(observer.lock(QUEUE).watch()))
+
+    def job(_):
+        leads.wait()
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    def start(function, daemon):
+        for _ in ("leader", "candidate"):
+            threading.Thread(target=function, daemon=daemon).start()
+
+    observer = mufakat.sync.connect(NODE)
+    holders()
+    for each in (mk, threads):
+        each.queue(QUEUE).worker(job)
+
+    async def beside():
+        leading = asyncio.create_task(lead())
+        await mk.run()
+
+    async def siblings():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(lead())
+            group.create_task(mk.run())
+
+    async def gathered():
+        await asyncio.gather(lead(), mk.run())
+
+    async def inside():
+        async with mk.lock(QUEUE, ttl=3_600).lead():
+            try:
+                leads.set()
+                await mk.run()
+            finally:
+                print("stepped down", holders())
+
+    async def closing(work):
+        async with mk:
+            await work()
+"""
+PROGRAMS = {
+    "task": "asyncio.run(beside())",
+    "task-closed": "asyncio.run(closing(beside))",
+    "group": "asyncio.run(siblings())",
+    "group-closed": "asyncio.run(closing(siblings))",
+    "gather": "asyncio.run(gathered())",
+    "gather-closed": "asyncio.run(closing(gathered))",
+    "around": "asyncio.run(inside())",
+    "uvloop": "import uvloop; uvloop.run(closing(siblings))",
+    "thread": "start(lead_in_thread, False); threads.run()",
+    "daemon": "start(lead_in_thread, True); threads.run()",
+    "daemon-closed": "start(lead_in_thread, True)\nwith threads: threads.run()",
+    "loop": "start(lead_in_loop, False); asyncio.run(mk.run())",
+    "daemon-loop": "start(lead_in_loop, True); threads.run()",
+}
+
+
+@pytest.mark.long
+@pytest.mark.nightly_except("task-closed", "group", "gather", "around", "thread", "daemon-loop")
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_leader_keeps_its_lock_until_its_block_ends_and_then_frees_it(started, node, key, program):
+    with started(textwrap.dedent(LEADERS) + PROGRAMS[program]) as worker:
+        assert worker.wait(30) == 143
+
+    assert [each for each in worker.output().splitlines() if "is stopping" not in each] == [
+        "stepped down 1",
+        "atexit",
+    ]
+    with mufakat.sync.connect(node) as client:
+        assert client.lock(key, wait=0).acquire().release()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ttl", [1, 3_600])
+def test_lock_and_message_of_a_stuck_thread_move_only_after_the_process_has_ended(started, node, key, ttl):
+    """The cleanup lasts longer than the short TTL. The long one would keep the next job from its lock."""
+    text = f"""
+        mk = mufakat.sync.connect(NODE)
+
+        @mk.queue(QUEUE).worker
+        def job(_):
+            with mk.lock(QUEUE, ttl={ttl}):
+                os.kill(os.getpid(), signal.SIGTERM)
+                time.sleep(1_000)
+
+        try:
+            with mk:
+                mk.run(drain=0)
+        finally:
+            print("finally")
+            time.sleep(1_000)
+    """
+    with mufakat.sync.connect(node) as client, started(text) as worker, ThreadPoolExecutor() as pool:
+        wait_until(lambda: "is stopping" in worker.output())
+        locked = pool.submit(lambda: (client.lock(key, wait=30).acquire().release(), worker.output()))
+        message, output = client.queue(key).take(wait=30), worker.output()
+
+        assert "the program has not exited 5 s after" in output and "finally" in output
+        assert (locked.result(), message.delivery, worker.wait(30)) == ((True, output), 1, 143)
+
+
+@pytest.mark.long
+def test_run_in_another_thread_drains_too(started):
+    text = """
+        idle, busy = mufakat.sync.connect(NODE), mufakat.sync.connect(NODE)
+        idle.queue(QUEUE + " idle").worker(print)
+
+        @busy.queue(QUEUE).worker
+        def job(_):
+            while signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+                time.sleep(0.01)
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(0.3)
+            print("finished")
+
+        threading.Thread(target=busy.run).start()
+        try:
+            idle.run()
+        except SystemExit as error:
+            print("exit", error.code)
+            idle.run()
+    """
+    with started(text) as worker:
+        assert worker.wait(30) == 143
+    assert worker.output().splitlines()[1:] == ["finished", "exit 143", "atexit"]
 
 
 @pytest.mark.long
@@ -110,10 +264,11 @@ def test_messages_are_settled_although_a_job_blocks_the_event_loop(started, node
                 os.kill(os.getpid(), signal.SIGTERM)
                 time.sleep(1_000)
 
+        sigterm.EXIT_SECONDS = 0.1
         asyncio.run(mk.run(drain=0))
     """
     with mufakat.sync.connect(node) as client, started(text, messages=2) as worker:
-        assert worker.wait(30) == -signal.SIGTERM
+        assert worker.wait(30) == 143
 
         message = client.queue(key).take(wait=20)
         assert (message.payload, message.delivery, client.queue(key).stats()["acknowledged_total"]) == (2, 1, 1)
@@ -137,11 +292,11 @@ def test_thread_that_finishes_beside_a_blocked_event_loop_is_acknowledged(starte
             os.kill(os.getpid(), signal.SIGTERM)
             time.sleep(1_000)
 
-        began = threading.Event()
+        began, sigterm.EXIT_SECONDS = threading.Event(), 0.1
         asyncio.run(mk.run(drain=0.5))
     """
     with mufakat.sync.connect(node) as client, started(text, messages=2) as worker:
-        assert worker.wait(30) == -signal.SIGTERM
+        assert worker.wait(30) == 143
 
         assert (client.queue(key).take(wait=20).payload, client.queue(key).stats()["acknowledged_total"]) == (2, 1)
 
@@ -162,7 +317,7 @@ def test_job_that_turns_its_cancellation_into_an_error_uses_no_attempt(started, 
         asyncio.run(mk.run(drain=0))
     """
     with mufakat.sync.connect(node) as client, started(text) as worker:
-        assert worker.wait(30) == -signal.SIGTERM
+        assert worker.wait(30) == 143
 
         assert client.queue(key).take(wait=20).delivery == 1
 

@@ -9,6 +9,7 @@ from types import TracebackType
 
 import mufakat
 
+from .._locking import exiting
 from .._locking.blocks import Blocks, generator_frame
 from .._owners import current_caller
 from .._threads import Portal
@@ -55,7 +56,11 @@ class Held:
 
     def sleep_or_lost(self, seconds: float) -> bool:
         """Sleeps for `seconds`, or until the lock is lost. Returns True if the lock is lost."""
-        return self._portal.run(self._held.sleep_or_lost(seconds))
+        try:
+            return self._portal.run(self._held.sleep_or_lost(seconds))
+        except Unavailable:
+            # Another thread has closed the client.
+            return True
 
     def release(self, *, done: bool = False) -> bool:
         """Releases the lock. Returns False if it was already lost. In a forked child, it releases nothing."""
@@ -119,6 +124,7 @@ class Lock:
         caller, generator = current_caller(), generator_frame()
         held = self.acquire()
         try:
+            held._held._has_thread_block = True
             self._blocks.enter(held, caller, generator)
             return held
         except BaseException:
@@ -145,10 +151,19 @@ class Leadership:
         self._lock = Lock(portal, lock)
 
     def __enter__(self) -> Held:
-        return self._lock.__enter__()
+        try:
+            held = self._lock.__enter__()
+        except Unavailable:
+            if exiting.has_begun():
+                # This ends the thread without a traceback.
+                raise SystemExit(exiting.EXIT_CODE) from None
+            raise
+        exiting.on_entered(held._held._recall)
+        return held
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        with suppress(LockLost):
+        # `Unavailable` means that another thread has closed the client, which ends the leadership too.
+        with suppress(LockLost, Unavailable):
             self._lock.__exit__(kind, error, trace)

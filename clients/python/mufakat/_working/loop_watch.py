@@ -165,11 +165,11 @@ class LoopWatch:
 
     # These methods run outside the thread of the loop.
 
-    def settle_all(self, seconds: float) -> None:
-        """Settles the messages without the loop, because the process ends within `seconds`. An unfinished message
-        is requeued with that delay, so that its next job starts after this one has ended."""
+    def settle_all(self, delay: float, seconds: float) -> None:
+        """Settles the messages within `seconds` and without the loop, because the process is about to end. An
+        unfinished message is requeued with the `delay`, so that its next job starts after this one has ended."""
         if messages := self._kept():
-            self._send(lambda calls: _in_batches(each.end_through(calls, seconds) for each in messages), seconds)
+            self._send(lambda calls: _in_batches(each.end_through(calls, delay) for each in messages), seconds)
 
     def _send(self, requests: Callable[[Calls], Awaitable[None]], seconds: float | None = None) -> None:
         # The loop reports an unavailable cluster when it runs again.

@@ -4,7 +4,8 @@
 |---|---|---|
 | cancellation, `sys.exit(0)` in a job | async jobs are cancelled, and threads finish | the exception propagates |
 | another exit code in a job | they get the drain time, then as above | `SystemExit` |
-| SIGTERM | they get the drain time, then all are requeued | the process ends |
+| the event `stop` | the same | `run` returns |
+| SIGTERM | they get the drain time, then all are requeued | `SystemExit`, when all runs have drained |
 """
 
 from __future__ import annotations
@@ -14,11 +15,13 @@ import logging
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
+from inspect import iscoroutinefunction
 from typing import Any
 
 from .._arguments import seconds
 from .._client_base import ClientBase
 from .._handler import Handler
+from .._locking.exiting import EXIT_CODE
 from .._threads import Threads
 from ..errors import MufakatError
 from ..messages import Consumer
@@ -33,8 +36,8 @@ DRAIN_SECONDS = 8.0
 DRAIN_SECONDS_MAX = 366 * 86_400.0
 #: After the drain time, a cancelled job gets this time for its `finally` blocks.
 CLEANUP_SECONDS = 1.0
-#: The last requests before the end of the process get this time.
-REQUEUE_SECONDS = 1.0
+#: A job that is abandoned at the exit is cancelled at this interval.
+ABANDON_SECONDS = 0.05
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -49,12 +52,15 @@ class Run:
                 "No worker is registered on this client. Decorate a function with `@queue.worker()`, using a queue "
                 "of this client, and import the module that defines it."
             )
+        self.drain_seconds_max: float = self._drain_s + CLEANUP_SECONDS
         self._client = client
         self._handlers = tuple(handlers)
         self._loop = asyncio.get_running_loop()
         self._watch = LoopWatch(client)
-        self._runner = JobRunner(client, self._watch, self._on_exit)
+        self._runner = JobRunner(client, self._watch, self._on_job_exit)
         self._stopping = asyncio.Event()
+        #: Set after SIGTERM, when all runs of the process have drained.
+        self._exiting = asyncio.Event()
         #: The time at which a stop was requested. No job starts afterwards.
         self._stopped_s: float | None = None
         self._is_terminated = False
@@ -62,37 +68,70 @@ class Run:
 
     def on_sigterm(self) -> None:
         self._is_terminated = True
-        self._stop()
+        self.stop()
 
-    def enforce_stop(self) -> None:
-        # A thread or a blocking call cannot be cancelled, and a blocked loop sends no ack.
-        time.sleep(self._drain_s + CLEANUP_SECONDS)
-        self._watch.settle_all(REQUEUE_SECONDS)
+    def requeue(self, delay: float, seconds: float) -> None:
+        self._watch.settle_all(delay, seconds)
 
-    def _on_exit(self, error: SystemExit) -> None:
+    def on_exit(self) -> None:
+        self._set_soon(self._exiting)
+
+    def _on_job_exit(self, error: SystemExit) -> None:
         self._exit = self._exit or error
-        self._stop()
+        self.stop()
 
-    def _stop(self) -> None:
+    def stop(self) -> None:
+        """Starts the drain. Thread-safe."""
         self._runner.is_stopping = True
         if self._stopped_s is None:
             self._stopped_s = time.monotonic()
+        self._set_soon(self._stopping)
+
+    def _set_soon(self, event: asyncio.Event) -> None:
         # RuntimeError means that the event loop is closed.
         with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._stopping.set)
+            self._loop.call_soon_threadsafe(event.set)
 
-    async def run_until_sigterm(self) -> None:
+    async def run_until(self, stop: asyncio.Event | None) -> None:
+        """Runs for the asyncio client. `blocking` is the counterpart for the sync client."""
+        if stop is not None and not (hasattr(stop, "is_set") and iscoroutinefunction(getattr(stop, "wait", None))):
+            raise TypeError(f"`stop` is {stop!r}, but must be an `asyncio.Event`.")
+        if stop is not None and stop.is_set():
+            self.stop()
         with sigterm.listening(self):
-            await self.run()
+            await self.run(stop)
+        if self._is_terminated:
+            sigterm.hide_exit_of(asyncio.all_tasks())
+        self.raise_exit()
 
-    async def run(self) -> None:
+    def raise_exit(self) -> None:
+        """Raises `SystemExit` after `run` has returned, unless only `stop` has ended it."""
+        if self._is_terminated:
+            raise SystemExit(EXIT_CODE)
+        if self._exit is not None:
+            raise self._exit
+
+    async def run(self, stop: asyncio.Event | None = None) -> None:
+        """Returns when the jobs have drained. After SIGTERM, it also waits for the other runs of the process."""
+        await self._serve(stop)
+        # The program may end at once, without closing the client.
+        await self._client.wait_requests(sigterm.REQUEUE_SECONDS)
+        if self._is_terminated:
+            sigterm.drained(self)
+            await self._exiting.wait()
+
+    async def _serve(self, stop: asyncio.Event | None) -> None:
         try:
-            with self._watch, ExitStack() as pools:
+            with self._watch, ExitStack() as stack:
                 async with asyncio.TaskGroup() as group:
                     jobs, receiving = Jobs(group), []
-                    for handler in self._handlers:
+                    # This task is not in the group, because it must work while the group waits for the jobs.
+                    stack.callback(asyncio.create_task(self._abandon(jobs), name="mufakat waits for the exit").cancel)
+                    if stop is not None:
+                        receiving.append(group.create_task(self._stop_at(stop)))
+                    for handler in self._handlers if self._stopped_s is None else ():
                         # Workers could occupy the few threads of the loop's default executor, and block DNS lookups.
-                        threads = pools.enter_context(closing(Threads(handler.concurrency, handler.name)))
+                        threads = stack.enter_context(closing(Threads(handler.concurrency, handler.name)))
                         receiving.append(group.create_task(self._warn_of_lower_limit(handler)))
                         receiving.append(group.create_task(self._receive(handler, threads, jobs)))
                     await self._stopping.wait()
@@ -100,12 +139,19 @@ class Run:
                         task.cancel()
                     await self._drain(jobs)
         except ExceptionGroup as errors:
-            # `JobRunner` catches the errors of the worker function, so this error comes from `_receive`.
+            # `JobRunner` catches the errors of the worker function, so this error comes from another task.
             raise errors.exceptions[0] from None
-        if self._is_terminated:
-            await self._end_process()
-        assert self._exit is not None, "only `SystemExit` and SIGTERM stop a run"
-        raise self._exit
+
+    async def _stop_at(self, stop: asyncio.Event) -> None:
+        await stop.wait()
+        self.stop()
+
+    async def _abandon(self, jobs: Jobs) -> None:
+        """Ends the wait for the threads of unfinished jobs, whose messages `requeue` has settled."""
+        await self._exiting.wait()
+        while jobs.running:
+            await jobs.drain(0.0)
+            await asyncio.sleep(ABANDON_SECONDS)
 
     async def _drain(self, jobs: Jobs) -> None:
         assert self._stopped_s is not None, "a stop was requested"
@@ -113,13 +159,6 @@ class Run:
             logger.warning("the worker is stopping, and gives %d job(s) up to %g s", running, self._drain_s)
         if unfinished := await jobs.drain(self._stopped_s + self._drain_s - time.monotonic()):
             logger.warning("%d job(s) did not finish within `drain`, which is %g s", unfinished, self._drain_s)
-
-    async def _end_process(self) -> None:
-        # Do not close the client. That would release the locks of other code, which runs until the process ends.
-        await self._client.wait_requests(REQUEUE_SECONDS)
-        sigterm.finished(self)
-        # Never return to the program, which has not asked for that. The workers of another client may need more time.
-        await asyncio.Event().wait()
 
     async def _warn_of_lower_limit(self, handler: Handler) -> None:
         # A set would need a request for each queue. `JobRunner` still reports each message at the limit.

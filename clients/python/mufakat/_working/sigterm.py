@@ -1,64 +1,108 @@
-"""Delays the default action of SIGTERM until the workers of this process have stopped.
+"""Turns SIGTERM into an ordinary exit, once the workers of this process have stopped.
 
-    SIGTERM ──> each listener stops its jobs ──> the last one is finished ──> the process ends by SIGTERM
+    SIGTERM ──> each listener drains ──> leaders step down ──> each listener raises SystemExit ──> cleanup
 
-A second SIGTERM ends the process at once. This module also sends that signal itself to end the process, because only
-the main thread can restore the default action.
+A thread supervises these steps, because a job may hang or block its event loop, and the cleanup may hang too. A
+second SIGTERM ends the process at once.
 """
 
 from __future__ import annotations
 
 import _thread
+import asyncio
+import atexit
+import logging
 import os
 import signal
 import sys
-from collections.abc import Iterator
+import time
+from _queue import Empty, SimpleQueue
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from signal import SIG_DFL, SIGTERM
-from typing import NoReturn, Protocol
+from typing import Any, NoReturn, Protocol
 
+from .._locking import exiting
 from .._system_threads import original
+
+#: The last requests of a listener get this time.
+REQUEUE_SECONDS = 1.0
+#: After the drain, the program gets this time to exit.
+EXIT_SECONDS = 5.0
+#: The last log line and the buffered output get this time, because a stuck thread may hold their locks.
+FLUSH_SECONDS = 0.25
+#: Other processes take over this long after the time at which this one must have ended.
+MARGIN_SECONDS = 1.0
+
+logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class Listener(Protocol):
-    def on_sigterm(self) -> None:
-        """Starts to stop, and later calls `finished`. Runs in a signal handler, so it must not block."""
+    """Any thread may call these methods."""
 
-    def enforce_stop(self) -> None:
-        """Returns when the process must end, even if the jobs have not stopped. Runs in a thread of its own."""
+    drain_seconds_max: float
+
+    def on_sigterm(self) -> None:
+        """Starts to drain, and later calls `drained`. Runs in a signal handler, so it must not block."""
+
+    def requeue(self, delay: float, seconds: float) -> None:
+        """Settles the messages within `seconds`, because the drain has not ended. Unfinished ones get the `delay`."""
+
+    def on_exit(self) -> None:
+        """Abandons the remaining jobs, and raises `SystemExit` in the program. May be called twice."""
 
 
 _listeners: set[Listener] = set()
+#: The listeners of the main thread. The signal handler is installed while there is one.
+_main_listeners: set[Listener] = set()
+#: The listeners that have not drained yet, each with the end of its time.
+_draining: dict[Listener, float] = {}
+#: Wakes the supervising thread. Unlike `threading.Event`, this class is not replaced by gevent.
+_changed: SimpleQueue[None] = SimpleQueue()
 _has_arrived = False
 
 
 @contextmanager
 def listening(listener: Listener) -> Iterator[None]:
-    """Passes SIGTERM to the listener. Does nothing outside the main thread, or if the program handles the signal."""
-    if signal.getsignal(SIGTERM) in (SIG_DFL, _on_signal) and _set_handler(is_default=False):
+    """Passes SIGTERM to the listener, if the main thread has a listener and the program has no handler."""
+    exiting.spare_enclosing_leaders()
+    try:
         _listeners.add(listener)
+        if signal.getsignal(SIGTERM) in (SIG_DFL, _on_signal) and _set_handler(is_default=False):
+            _main_listeners.add(listener)
         if _has_arrived:
             _notify(listener)
-    try:
+        if exiting.has_begun():
+            listener.on_exit()
         yield
     finally:
-        if listener in _listeners:
-            finished(listener)
+        _listeners.discard(listener)
+        drained(listener)
+        if listener in _main_listeners:
+            _main_listeners.remove(listener)
+            if not _main_listeners and not _has_arrived and signal.getsignal(SIGTERM) is _on_signal:
+                _set_handler(is_default=True)
 
 
-def finished(listener: Listener) -> None:
-    """Removes a listener. If it was the last one and SIGTERM has arrived, the process ends. Thread-safe."""
-    _listeners.discard(listener)
-    if _listeners:
-        return
-    if _has_arrived:
-        for stream in (sys.stdout, sys.stderr):
-            # The program may have closed or replaced a stream.
-            with suppress(Exception):
-                stream.flush()
-        os.kill(os.getpid(), SIGTERM)
-    elif signal.getsignal(SIGTERM) is _on_signal:
-        _set_handler(is_default=True)
+def drained(listener: Listener) -> None:
+    """Thread-safe."""
+    if _draining.pop(listener, None) is not None:
+        _changed.put(None)
+
+
+def hide_exit_of(tasks: Iterable[asyncio.Task[Any]]) -> None:
+    """Keeps asyncio from logging a `SystemExit` of these tasks as "never retrieved".
+
+    That exception stops the event loop, so nothing can await such a task. It affects each parent of a task group.
+    """
+
+    def retrieve(kept: list[asyncio.Task[Any]]) -> None:
+        for task in kept:
+            # `exception()` would also hide the other errors.
+            if task.done() and isinstance(getattr(task, "_exception", None), SystemExit):
+                task.exception()
+
+    atexit.register(retrieve, [*tasks])
 
 
 def _set_handler(*, is_default: bool) -> bool:
@@ -74,29 +118,62 @@ def _on_signal(*_: object) -> None:
     global _has_arrived
     listeners = tuple(_listeners)
     if _has_arrived or not listeners:
-        _end_process()
+        _end_by_signal()
     _has_arrived = True
     for each in listeners:
         _notify(each)
+    # `threading` needs a lock that the interrupted code may hold.
+    original("_thread", "start_new_thread")(_supervise, ())
 
 
 def _notify(listener: Listener) -> None:
-    def enforce() -> None:
-        try:
-            listener.enforce_stop()
-        finally:
-            finished(listener)
-
+    _draining[listener] = time.monotonic() + listener.drain_seconds_max
     listener.on_sigterm()
-    # `threading` needs a lock that the interrupted code may hold.
-    original("_thread", "start_new_thread")(enforce, ())
 
 
-def _end_process() -> NoReturn:
+def _supervise() -> NoReturn:
+    while (left_s := max(_draining.copy().values(), default=0.0) - time.monotonic()) > 0:
+        with suppress(Empty):
+            _changed.get(timeout=min(left_s, _thread.TIMEOUT_MAX))
+    overdue = tuple(_draining)
+    end_s = time.monotonic() + len(overdue) * REQUEUE_SECONDS + EXIT_SECONDS
+    for each in overdue:
+        try:
+            # A thread cannot be stopped, so its job must not start elsewhere before this process has ended.
+            each.requeue(end_s + MARGIN_SECONDS - time.monotonic(), REQUEUE_SECONDS)
+        except Exception:
+            logger.exception("cannot requeue the unfinished jobs")
+    exiting.begin(end_s + MARGIN_SECONDS)
+    for each in tuple(_listeners):
+        each.on_exit()
+    # gevent's `sleep` would run a hub in this thread.
+    original("time", "sleep")(max(end_s - time.monotonic(), 0.0))
+    _end_late_process()
+
+
+def _end_late_process() -> NoReturn:
+    flushed: SimpleQueue[None] = SimpleQueue()
+
+    def flush() -> None:
+        logger.error("the program has not exited %g s after the drain of its workers, and is ended", EXIT_SECONDS)
+        for stream in (sys.stdout, sys.stderr):
+            # The program may have closed or replaced a stream.
+            with suppress(Exception):
+                stream.flush()
+        flushed.put(None)
+
+    # RuntimeError means that no thread can start.
+    with suppress(Empty, RuntimeError):
+        original("_thread", "start_new_thread")(flush, ())
+        flushed.get(timeout=FLUSH_SECONDS)
+    os._exit(exiting.EXIT_CODE)
+
+
+def _end_by_signal() -> NoReturn:
     _set_handler(is_default=True)
     signal.raise_signal(SIGTERM)
     # The kernel ignores the default action for process 1, such as the main process of a container.
-    os._exit(128 + SIGTERM)
+    os._exit(exiting.EXIT_CODE)
 
 
 # A forked child runs no workers, so it gets the default action back. Python discards the signals that reach a child
@@ -107,7 +184,7 @@ if sys.platform != "win32":
     _forking: set[int] = set()
 
     def _before_fork() -> None:
-        if _listeners and SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, {SIGTERM}):
+        if (_main_listeners or _has_arrived) and SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, {SIGTERM}):
             _forking.add(_thread.get_ident())
 
     def _after_fork() -> None:
@@ -119,6 +196,9 @@ if sys.platform != "win32":
         global _has_arrived
         _has_arrived = False
         _listeners.clear()
+        _main_listeners.clear()
+        _draining.clear()
+        exiting.on_forked()
         if signal.getsignal(SIGTERM) is _on_signal:
             _set_handler(is_default=True)
         _after_fork()
