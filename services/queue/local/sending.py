@@ -32,7 +32,8 @@ async def send(
     context, node, has_dates = call.context, call.node(), any(dates)
     if has_dates:
         now_ms = context.host_state.wall_clock.now_ms()
-        command, asked = dated_commands(command, dates, now_ms)
+        command, dated = dated_commands(command, dates, now_ms)
+        asked = dated if asked is None else dated_commands(asked, dates, now_ms)[1]
     if may_lack_space(context, node):
         await _check_nodes(call, command, asked or command)
     result: SendResult = await call.replicate_at(node, command, asked)
