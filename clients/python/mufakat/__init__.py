@@ -28,6 +28,7 @@ from .errors import (
 from .holds import Hold
 from .locks import Held, Leadership, Lock, LockHolder
 from .messages import Draft, Message
+from .middleware import Middleware, Send
 from .moves import Move
 from .outcomes import Outcome, Reject, Snooze
 from .queue_admin import DeadLetter, DeadLetters, GroupLimits
@@ -55,6 +56,7 @@ __all__ = [
     "LockLost",
     "LockTimeout",
     "Message",
+    "Middleware",
     "Move",
     "MufakatError",
     "Outcome",
@@ -65,6 +67,7 @@ __all__ = [
     "Refused",
     "Reject",
     "Schedule",
+    "Send",
     "Snooze",
     "Unavailable",
     "VersionMismatch",
