@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from .._arguments import seconds, several, text
 from .._client_base import ClientBase
 from .._connection.calls import Calls
+from .._hooks import Ask, ask_observed
 from .._isolation import Isolation
 from .._tasks import Body
 from ..backoff import Backoff
@@ -38,8 +40,6 @@ _TRACEBACK_START_MIN = 200
 _OMITTED_FRAMES = "\n  ...\n"
 
 Payload = TypeVar("Payload")
-#: `Calls.ask` or `Calls.ask_until_answered`.
-Ask = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -340,14 +340,14 @@ class Message(Generic[Payload]):
         body = {**self._named, **more}
         client = self._consumer.client
         try:
-            answer = await _settle(client.calls.ask, operation, body)
+            answer = await _settle(self._observed(client.calls.ask, then), operation, body)
         except (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown) as error:
             if then and isinstance(error, Unavailable | Overloaded):
                 self._has_ended, settling.obstacle = False, reason_of(error)
                 asyncio.get_running_loop().call_later(self.visibility or VISIBILITY_SECONDS, self._give_up, settling)
             else:
                 # Retry in the background. Otherwise another consumer would repeat the work.
-                retrying = _settle(client.calls.ask_until_answered, operation, body)
+                retrying = _settle(self._observed(client.calls.ask_until_answered, then), operation, body)
                 settling.retrying = client.background.start(retrying, f"mufakat retries settling {self!r}")
             raise
         except Exception:
@@ -362,6 +362,11 @@ class Message(Generic[Payload]):
         self.state_after_nack = answer.get("state", "")
         settling.has_failed = not answer["ok"]
         return not settling.has_failed
+
+    def _observed(self, ask: Ask, then: object) -> Ask:
+        """An ack with follow-up messages is a send, so the middleware encloses it."""
+        middleware = self._consumer.client.middleware
+        return partial(ask_observed, middleware, ask) if then and middleware else ask
 
     async def _result_of(self, retrying: asyncio.Task[Any]) -> bool:
         """Waits for an ack that is repeated in the background, and returns True if it has succeeded."""
