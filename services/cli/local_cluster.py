@@ -7,6 +7,7 @@ from mufakat_cli.connection import ConnectionInfo
 from mufakat_server.common.hosts import is_loopback, split_authority
 from mufakat_server.common.settings.parsers import parse_list
 from mufakat_server.services.tools.launcher.access import access
+from mufakat_server.services.tools.launcher.backends.shortcut import keep_shortcut
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.errors import NoCluster
 from mufakat_server.services.tools.launcher.home import Home
@@ -23,6 +24,7 @@ def find_here() -> ConnectionInfo | None:
     if context.home.record() is None:
         return None
     backend = context.require_backend()
+    keep_shortcut(context.home, backend)
     # Skip frozen nodes, whose probes would time out. Do not ask Docker: it is slow, and this user may lack access.
     processes = backend.processes() if backend.mode == "local" else {}
     frozen = {node_id for node_id, process in processes.items() if process.is_frozen}

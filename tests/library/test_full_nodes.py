@@ -13,7 +13,7 @@ import pytest
 import mufakat
 import mufakat.sync
 from mufakat._celery.transient import Mailbox
-from mufakat._connection import nodes
+from mufakat._connection import nodes, sessions
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket
 from mufakat_server.services.queue.local import waiting
@@ -108,7 +108,7 @@ def test_after_a_failure_each_watch_continues_or_raises(world, group, fault):
 @pytest.mark.parametrize("group", ["cache"])
 def test_a_watch_raises_if_other_watches_have_all_http_connections(world, group, monkeypatch):
     monkeypatch.setattr(nodes, "open_websocket", no_websocket)
-    monkeypatch.setattr(nodes, "open_polling_session", lambda trust: open_session(trust, 1))
+    monkeypatch.setattr(sessions, "open_polling_session", lambda trust: open_session(trust, 1))
 
     async def story():
         async with connect(world) as client, watching(client, group, 1):

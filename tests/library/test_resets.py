@@ -6,6 +6,7 @@ import ssl
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ import mufakat.sync
 from mufakat._connection import websocket
 from tests.helpers import eventually
 from tests.library.blocking import warm_up
-from tests.library.paths import HIT, InThreads
+from tests.library.paths import HIT, InThreads, LightClient
 from tests.library.scripted import ScriptedNode, concurrently, scripted
 from tests.packet_loss import bytes_on_the_way, drop_packets, needs_linux
 from tests.tls import Authority
@@ -75,7 +76,7 @@ async def lossy_node(kind: str, authority: Authority | None = None) -> AsyncIter
 async def connected(kind: str, scheme: str, folder: Path, timeout: float) -> AsyncIterator[tuple[Any, LossyNode]]:
     authority = Authority(folder) if scheme == "tls" else None
     async with lossy_node(kind, authority) as node:
-        connect = mufakat.sync.connect if kind == "blocking" else mufakat.connect
+        connect = {"blocking": mufakat.sync.connect, "light": LightClient}.get(kind, mufakat.connect)
         client: Any = connect(node.address, ca=authority and authority.ca)
         inner = client._client if kind == "blocking" else client
         client = InThreads(client) if kind == "blocking" else client
@@ -96,9 +97,7 @@ async def nothing_is_on_the_way(node: LossyNode) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["plain", "tls"])
-@pytest.mark.parametrize(
-    ("kind", "size"), [("stream", 1), ("stream", LARGE_BYTES), ("http", 1), ("http", LARGE_BYTES), ("blocking", 1)]
-)
+@pytest.mark.parametrize(("kind", "size"), [*product(("stream", "light", "http"), (1, LARGE_BYTES)), ("blocking", 1)])
 async def test_write_that_times_out_is_discarded(kind, size, scheme, tmp_path):
     async with connected(kind, scheme, tmp_path, timeout=0.3) as (client, node):
         with pytest.raises(mufakat.OutcomeUnknown):
@@ -108,7 +107,7 @@ async def test_write_that_times_out_is_discarded(kind, size, scheme, tmp_path):
 
 
 @pytest.mark.parametrize("scheme", ["plain", "tls"])
-@pytest.mark.parametrize("kind", ["stream", "http"])
+@pytest.mark.parametrize("kind", ["stream", "light", "http"])
 @pytest.mark.parametrize("end", ["cancel", "close"])
 async def test_write_is_discarded_if_its_call_is_cancelled_or_its_client_closed(end, kind, scheme, tmp_path):
     async with (

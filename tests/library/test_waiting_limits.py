@@ -13,7 +13,7 @@ import pytest
 
 import mufakat
 from mufakat._caching.renewing import LEASE_SECONDS
-from mufakat._connection import http, nodes, subscription
+from mufakat._connection import http, nodes, sessions, subscription
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket
 from mufakat.testing import simulated_cluster
@@ -58,7 +58,7 @@ def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iter
             raise NoWebSocket
 
         monkeypatch.setattr(nodes, "open_websocket", reject)
-        monkeypatch.setattr(nodes, "open_polling_session", lambda trust: open_session(trust, LIMIT))
+        monkeypatch.setattr(sessions, "open_polling_session", lambda trust: open_session(trust, LIMIT))
 
     async def with_clients(story: Callable[..., Awaitable[None]]) -> None:
         async with mufakat.connect(cluster.addresses) as client, mufakat.connect(cluster.addresses) as other:

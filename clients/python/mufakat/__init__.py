@@ -8,33 +8,40 @@
 `mufakat.sync` offers the same API for programs without asyncio.
 """
 
-from ._working.job_runner import current_message
-from .backoff import Backoff
-from .caches import Cache, Change, Versioned
-from .client import Client, connect
-from .errors import (
-    AlreadyDone,
-    Deadlock,
-    Fenced,
-    LockLost,
-    LockTimeout,
-    MufakatError,
-    OutcomeUnknown,
-    Overloaded,
-    Refused,
-    Unavailable,
-    VersionMismatch,
-)
-from .holds import Hold
-from .locks import Held, Leadership, Lock, LockHolder
-from .messages import Draft, Message
-from .middleware import Middleware, Send
-from .moves import Move
-from .outcomes import Outcome, Reject, Snooze
-from .queue_admin import DeadLetter, DeadLetters, GroupLimits
-from .queues import Queue, Queues
-from .schedules import Schedule
-from .workers import Worker
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ._working.job_runner import current_message
+    from .backoff import Backoff
+    from .caches import Cache, Change, Versioned
+    from .client import Client, connect
+    from .errors import (
+        AlreadyDone,
+        Deadlock,
+        Fenced,
+        LockLost,
+        LockTimeout,
+        MufakatError,
+        OutcomeUnknown,
+        Overloaded,
+        Refused,
+        Unavailable,
+        VersionMismatch,
+    )
+    from .holds import Hold
+    from .locks import Held, Leadership, Lock, LockHolder
+    from .messages import Draft, Message
+    from .middleware import Middleware, Send
+    from .moves import Move
+    from .outcomes import Outcome, Reject, Snooze
+    from .queue_admin import DeadLetter, DeadLetters, GroupLimits
+    from .queues import Queue, Queues
+    from .schedules import Schedule
+    from .workers import Worker
+
+    #: The version that `mufakat --version` prints.
+    __version__: str
 
 __all__ = [
     "AlreadyDone",
@@ -76,3 +83,43 @@ __all__ = [
     "connect",
     "current_message",
 ]
+
+#: The names of the imports above, by module. Each module is imported on first use, so that a command starts quickly.
+_NAMES = {
+    "_working.job_runner": "current_message",
+    "backoff": "Backoff",
+    "caches": "Cache Change Versioned",
+    "client": "Client connect",
+    "errors": "AlreadyDone Deadlock Fenced LockLost LockTimeout MufakatError OutcomeUnknown "
+    "Overloaded Refused Unavailable VersionMismatch",
+    "holds": "Hold",
+    "locks": "Held Leadership Lock LockHolder",
+    "messages": "Draft Message",
+    "middleware": "Middleware Send",
+    "moves": "Move",
+    "outcomes": "Outcome Reject Snooze",
+    "queue_admin": "DeadLetter DeadLetters GroupLimits",
+    "queues": "Queue Queues",
+    "schedules": "Schedule",
+    "workers": "Worker",
+}
+_MODULES = {name: module for module, names in _NAMES.items() for name in names.split()}
+
+# A type checker would accept any misspelled name if it saw `__getattr__`.
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        if name in _MODULES:
+            value = getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
+        elif name in _NAMES:
+            value = import_module(f"{__name__}.{name}")
+        elif name == "__version__":
+            # The command is part of the same distribution.
+            value = import_module("mufakat_cli.version").library_version()
+        else:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        globals()[name] = value
+        return value
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__, "__version__"})

@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iter
 from contextlib import AbstractContextManager, suppress
 from secrets import token_hex
 from types import TracebackType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 from weakref import WeakKeyDictionary, WeakSet
 
 from ._acquisitions import Acquisitions
@@ -22,9 +22,9 @@ from ._arguments import addresses_of, key_of, seconds, token_of
 from ._connection.breaker import Breaker, RejectedKeys
 from ._connection.ca_file import ca_file_of
 from ._connection.calls import Calls
+from ._connection.connector import Connector
 from ._connection.link import OnLost, ParseFloat
 from ._connection.nodes import Nodes
-from ._handler import Handler
 from ._hold_checks import HoldChecker
 from ._hooks import Hooks, middleware_of
 from ._isolation import Isolation
@@ -32,6 +32,9 @@ from ._lock_renewals import Renewer
 from ._owners import Owners
 from ._system_threads import original
 from ._tasks import Background
+
+if TYPE_CHECKING:
+    from ._handler import Handler
 
 #: Default timeout of a call, long enough for a leader election. A blocking call adds its `wait` argument to this.
 TIMEOUT_SECONDS = 10.0
@@ -58,6 +61,9 @@ class Holder:
 
 class ClientBase:
     """The state that the locks, queues and caches of one `Client` share."""
+
+    #: A subclass chooses it, so that the `mufakat` command need not import aiohttp.
+    _connector: ClassVar[type[Connector]]
 
     def __init__(
         self,
@@ -117,7 +123,9 @@ class ClientBase:
         return self._calls_to(self.unbound_calls.nodes.learned, None)
 
     def _calls_to(self, learned: Mapping[str, str | None], on_lost: OnLost | None) -> Calls:
-        nodes = Nodes(self._addresses, self._headers, self._parse_float, self._trust, on_lost, learned)
+        nodes = Nodes(
+            self._connector, self._addresses, self._headers, self._parse_float, self._trust, on_lost, learned
+        )
         return Calls(nodes, self._timeout)
 
     @property

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
 from ._client_base import TIMEOUT_SECONDS, ClientBase
+from ._connection.sessions import HttpConnector
 from ._consuming.source import source_of
 from ._sending import send_all
 from ._working.run import DRAIN_SECONDS, Run
@@ -36,6 +37,8 @@ class Client(ClientBase):
     Attributes:
         name: identifies this client as a consumer, and is the prefix of its lock owner names.
     """
+
+    _connector = HttpConnector
 
     def lock(
         self,

@@ -4,6 +4,7 @@
     lock/, queue/, cache, ... the commands: their arguments and their output
     control/                  the commands that partition nodes and transfer the leadership
     connection                finds the cluster and sends requests to it
+    client, shortcut          the client of a command, and a quick way to the cluster on this host
     site                      sends requests to specific nodes, through one reachable port
     reports, cluster_view     interpret the `/status` of one node and of all; the server's launcher uses them, too
     elections, findings       the election timeline of `watch`, and the checks of `doctor`
@@ -14,7 +15,7 @@
     advice                    rewrites suggested commands for make and Compose
     errors                    errors and their exit codes
 
-This package is separate from the library package `mufakat`, because that package imports aiohttp, which is slow.
+A shell script pays for each import in every call. So a command imports its modules late, and only those that it uses.
 """
 
 #: The commands in `control/`, which have their own heading in `mufakat --help`.

@@ -24,7 +24,7 @@ from .output import (
 from .values import HELP, RAW_OPTION, Seconds, value_of
 
 if TYPE_CHECKING:
-    from mufakat import Client
+    from mufakat._client_base import ClientBase
 
 _TTL = click.option("--ttl", type=Seconds(above=True), help="Time until the value expires.")
 _IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Only at this version.")
@@ -227,8 +227,10 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str, db: int | None
     elif db is not None:
         prefix = escaped(db, prefix)
 
-    async def watch(client: "Client") -> None:
-        async for change in client.cache(prefix=prefix).watch(key):
+    async def watch(client: "ClientBase") -> None:
+        from mufakat import Cache
+
+        async for change in Cache(client, prefix).watch(key):
             # Add the prefix again, because the library strips it and the user expects the full key.
             name = prefix + change.key if change.cause != "gap" else ""
             if cluster.is_json:

@@ -12,7 +12,6 @@ import sys
 from collections.abc import Callable
 from importlib import import_module
 from io import FileIO, TextIOWrapper
-from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 import click
@@ -199,14 +198,11 @@ def _print_versions(context: click.Context, _: click.Parameter, is_asked: bool) 
         return
     from importlib.metadata import distributions
 
-    from .version import running_version
+    from .version import library_version, running_version
 
     has_server = any(distributions(name="mufakat-server"))
     server = running_version("mufakat-server") if has_server else ""
-    # The server package includes a copy of the client library. Report the version that programs would import: the
-    # separately installed library if there is one, and otherwise that copy, which has the server's version.
-    is_bundled = "mufakat_server" in Path(__file__).parts and not any(distributions(name="mufakat"))
-    library = running_version("mufakat-server" if is_bundled else "mufakat")
+    library = library_version()
     click.echo(f"mufakat, version {library}")
     if has_server:
         click.echo(f"mufakat-server, version {server}")

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from asyncio import Runner
     from importlib.metadata import EntryPoint
 
-    from mufakat import Client, MufakatError
+    from mufakat._client_base import ClientBase
+    from mufakat.errors import MufakatError
 
 #: The entry point group in which the server package registers three functions. `here` and `node` implement
 #: `find_here` and `find_of_node`. `examine` checks a data directory for `mufakat doctor`.
@@ -35,6 +36,7 @@ TIMEOUT_SECONDS = 5.0
 PAGE_MAX = 1_000
 
 Found = TypeVar("Found")
+AnyClient = TypeVar("AnyClient", bound="ClientBase")
 
 
 class ConnectionInfo(NamedTuple):
@@ -59,6 +61,11 @@ def has_server() -> bool:
 
 def find_here() -> ConnectionInfo | None:
     """Returns the cluster on this host, or None if no cluster is running or the server package is not installed."""
+    if home := _home_if_up():
+        from .shortcut import read_shortcut
+
+        if (shortcut := read_shortcut(home)) and (addresses := shortcut.responding()):
+            return ConnectionInfo(addresses, shortcut.token, shortcut.ca)
     return hook.load()() if (hook := server_hook("here")) else None
 
 
@@ -69,12 +76,22 @@ def find_of_node(given: tuple[str, ...] = ()) -> ConnectionInfo | None:
     return hook.load()(addresses) if hook else None
 
 
-def _note_choice() -> None:
+def _home_if_up() -> str | None:
+    """Returns the home folder if it has the file that marks its cluster as up."""
+    home = os.environ.get("MUFAKAT_HOME") or ".mufakat"
+    home = home if os.path.lexists(home) else os.path.expanduser(home)
+    return home if os.path.exists(os.path.join(home, "up")) else None
+
+
+def _note_choice(addresses: list[str]) -> None:
     """Lets the server package tell the user if MUFAKAT_NODES hides a running cluster on this host."""
-    # The server is slow to import, so first look for the file that marks its cluster as up.
-    home = os.path.expanduser(os.environ.get("MUFAKAT_HOME") or ".mufakat")
-    if os.path.exists(os.path.join(home, "up")) and (hook := server_hook("here")):
-        import_module(hook.module).note_remote_choice()
+    # The server is slow to import, so first rule out the common cases.
+    if home := _home_if_up():
+        from .shortcut import read_shortcut
+
+        shortcut = read_shortcut(home)
+        if not (shortcut and shortcut.has_all(addresses)) and (hook := server_hook("here")):
+            import_module(hook.module).note_remote_choice()
 
 
 @contextmanager
@@ -140,18 +157,21 @@ class Cluster:
         with _as_bad_parameter("--ca"):
             ca_file_of(ca)
         if self.is_from_environment:
-            _note_choice()
+            _note_choice(addresses)
         return ConnectionInfo(tuple(addresses), self._token or (here.token if here else None), ca)
 
     @functools.cached_property
-    def client(self) -> "Client":
-        """The library client. Raises the same errors as `connection_info`."""
-        from mufakat import Client
+    def client(self) -> "ClientBase":
+        """The client of the command. Raises the same errors as `connection_info`."""
+        from .client import CommandClient
 
+        return self.connect(CommandClient)
+
+    def connect(self, kind: type[AnyClient]) -> AnyClient:
         info = self.connection_info
-        return Client(info.addresses, token=info.token, ca=info.ca, timeout=TIMEOUT_SECONDS, parse_float=Number)
+        return kind(info.addresses, token=info.token, ca=info.ca, timeout=TIMEOUT_SECONDS, parse_float=Number)
 
-    def run(self, work: "Callable[[Client], Coroutine[Any, Any, Found]]") -> Found:
+    def run(self, work: "Callable[[ClientBase], Coroutine[Any, Any, Found]]") -> Found:
         """Calls `work` with the library client and returns its result.
 
         Raises:

@@ -12,14 +12,13 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
-from aiohttp import WSServerHandshakeError
 from msgspec import convert
 
 from mufakat._connection.ca_file import ca_file_of
-from mufakat._connection.http import read_health
+from mufakat._connection.connector import NotUpgraded
 from mufakat._connection.link import NodeLost, Unreachable
 from mufakat._connection.other_clusters import OtherCluster, check_cluster
-from mufakat._connection.sessions import open_session
+from mufakat._connection.sessions import HttpConnector
 from mufakat._connection.websocket import NotRelayed, NoWebSocket, WebSocketLink, open_websocket
 
 from .advice import suggest
@@ -79,7 +78,7 @@ class Site:
         #: The advertised addresses, each with the cluster id of the node that has advertised it.
         self._learned: dict[str, str | None] = {}
         self._headers = {} if connection_info.token is None else {"Authorization": f"Bearer {connection_info.token}"}
-        self._trust = ca_file_of(connection_info.ca)
+        self._connector = HttpConnector(ca_file_of(connection_info.ca))
         self._gateway: WebSocketLink | None = None
         self._streams: dict[str, WebSocketLink] = {}
         #: The node that has last responded at an address. The search for another node skips that address.
@@ -88,13 +87,12 @@ class Site:
         self.clocks: dict[str, ClockOffset] = {}
 
     async def __aenter__(self) -> "Site":
-        self._session = open_session(self._trust)
         return self
 
     async def __aexit__(self, *_: object) -> None:
         streams = (*self._streams.values(), *([] if self._gateway is None else [self._gateway]))
         await asyncio.gather(*(each.close() for each in streams))
-        await self._session.close()
+        await self._connector.close()
 
     @property
     def groups(self) -> tuple[str, ...]:
@@ -112,7 +110,7 @@ class Site:
         """Returns True if an advertised address leads to another cluster."""
         try:
             stream = await self._open(address)
-        except (Unreachable, NoWebSocket, WSServerHandshakeError) as error:
+        except (Unreachable, NoWebSocket, NotUpgraded) as error:
             return isinstance(error, OtherCluster)
         await stream.close()
         return False
@@ -208,7 +206,7 @@ class Site:
 
     async def _reach(self, gateway: WebSocketLink, node: str, via: str) -> WebSocketLink:
         """Returns a relayed or a direct stream to the node. Raises the error of the relay if neither opens."""
-        relayed = asyncio.create_task(open_websocket(self._session, gateway.address, self._headers, node, via=via))
+        relayed = asyncio.create_task(open_websocket(self._connector, gateway.address, self._headers, node, via=via))
         trying, found = [relayed], None
         try:
             await asyncio.wait(trying, timeout=RELAY_SECONDS)
@@ -217,7 +215,7 @@ class Site:
                 unknown = sorted(each for each in addresses if self._node_at.get(each, node) == node)
                 trying += (asyncio.create_task(self._open_directly(it, node, gateway.cluster)) for it in unknown)
             for each in asyncio.as_completed(trying):
-                with suppress(Unreachable, NoWebSocket, WSServerHandshakeError):
+                with suppress(Unreachable, NoWebSocket, NotUpgraded):
                     if (stream := await each).node == node:
                         found = stream
                         break
@@ -228,11 +226,11 @@ class Site:
 
     async def _open_directly(self, address: str, node: str, cluster: str | None) -> WebSocketLink:
         # The address may lead to another cluster, which has the same node ids and must not get the token.
-        health = await read_health(self._session, address, {})
+        health = await self._connector.read_health(address, {})
         self._node_at[address] = health.node if health.cluster == cluster else None
         if self._node_at[address] != node:
             raise Unreachable(f"{node} is not at {address}")
-        return await open_websocket(self._session, address, self._headers)
+        return await open_websocket(self._connector, address, self._headers)
 
     async def _open_gateway(self) -> WebSocketLink:
         """Returns the stream to the gateway, and connects to a new gateway if necessary."""
@@ -243,8 +241,8 @@ class Site:
         return self._gateway
 
     async def _open(self, address: str) -> WebSocketLink:
-        stream = await open_websocket(self._session, address, self._headers)
-        await check_cluster(self._session, self._headers, stream, self._learned.get(address), self._given)
+        stream = await open_websocket(self._connector, address, self._headers)
+        await check_cluster(self._connector, self._headers, stream, self._learned.get(address), self._given)
         return stream
 
     async def _first_of(self, addresses: Iterable[str]) -> WebSocketLink:
@@ -257,7 +255,7 @@ class Site:
                 try:
                     found = await each
                     break
-                except WSServerHandshakeError as error:
+                except NotUpgraded as error:
                     trouble = CommandFailed(_HANDSHAKE[error.status])
                 except Unreachable as error:
                     if trouble is None or (error.is_about_tls and isinstance(trouble, NoCluster)):

@@ -53,6 +53,18 @@ def running_version(distribution: str, clone: Path = CLONE) -> str:
         return "unknown"
 
 
+def library_version() -> str:
+    """Returns the version of the library that programs import.
+
+    The server package includes a copy of the library, which has the server's version. A separately installed library
+    has priority over that copy.
+    """
+    from importlib.metadata import distributions
+
+    is_bundled = "mufakat_server" in Path(__file__).parts and not any(distributions(name="mufakat"))
+    return running_version("mufakat-server" if is_bundled else "mufakat")
+
+
 def built_version(project: Path = Path()) -> str:
     """Returns the version for a package that is built from the folder `project`."""
     return os.environ.get(VARIABLE) or _packed(project) or _checked_out(CLONE) or _version_of(_ARCHIVED) or RELEASE

@@ -4,6 +4,7 @@
         cluster.json                     id, settings, mode and topology of the cluster; mode 0600
         up                               exists while the nodes should run; not part of cluster.json, because on
                                          a full disk `mufakat down` can delete a file but cannot rewrite one
+        shortcut.json                    lets client commands find the nodes while they are up; mode 0600
         cluster_secret                   authenticates the nodes to each other; mode 0600
         lock                             held while a command starts or stops processes
         restoring.json, wiping           exist while a restore or a wipe is unfinished (`journals`)
@@ -29,6 +30,7 @@ from pathlib import Path
 import msgspec
 
 from mufakat_cli.advice import is_kubernetes, kubectl
+from mufakat_cli.shortcut import FILE_NAME
 from mufakat_server.common.settings.config import CLUSTER_SECRET_LENGTH_MIN, PEER_PORT_OFFSET
 from mufakat_server.common.settings.parsers import SettingsError, parse_folder
 from mufakat_server.common.settings.placeholders import check_secrets
@@ -157,6 +159,7 @@ class Home:
         self.root = root.absolute()
         self.cluster_path = self.root / "cluster.json"
         self.stop_script_path = self.root / "stop-nodes.sh"
+        self.shortcut_path = self.root / FILE_NAME
         self._state_path = self.root / "up"
         self._secret_path = self.root / "cluster_secret"
 
@@ -221,6 +224,7 @@ class Home:
 
     def mark_down(self) -> None:
         """Records that the cluster is down. Works on a full disk. Raises OSError."""
+        self.shortcut_path.unlink(missing_ok=True)
         self._state_path.unlink(missing_ok=True)
 
     def _decode(self, text: bytes) -> Cluster:

@@ -1,7 +1,6 @@
 """A WebSocket (RFC 6455) that carries one short request at a time, in the thread of its caller.
 
 aiohttp's client needs an event loop, and passing a call to the loop's thread takes longer than a cache hit.
-The WebSocket libraries without I/O are too slow; see docs/internals/dependencies.md.
 
 This socket detects a silent node as `WebSocketLink` does. Closing it cancels its request.
 """
@@ -14,19 +13,31 @@ import socket
 import ssl
 import sys
 import time
-from base64 import b64encode
 from collections.abc import Callable, Mapping
-from hashlib import sha1
-from struct import pack, unpack
+from struct import unpack
 from traceback import walk_tb
 from typing import Any
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
 from .ca_file import CaFile
-from .link import CONNECTION_ERRORS, DECODING_ERRORS, NodeLost, Reader
-from .resets import reset_on_close
-from .websocket import CHECK_SECONDS, CONNECT_SECONDS, PING_SECONDS, SILENT_SECONDS, SOCKET_ID, WebSocketLink
+from .frames import (
+    CLOSE,
+    END_OF_HEAD,
+    NORMAL_CLOSURE,
+    PING,
+    PONG,
+    TEXT,
+    Handshake,
+    InvalidFrame,
+    frame_of,
+    head_of,
+    request_of,
+    take_message,
+)
+from .link import CONNECT_SECONDS, CONNECTION_ERRORS, DECODING_ERRORS, NodeLost, Reader
+from .tcp import reset_on_close
+from .websocket import CHECK_SECONDS, PING_SECONDS, SILENT_SECONDS, SOCKET_ID, WebSocketLink
 
 #: Only one request is pending, so all have the same id.
 REQUEST_ID = 1
@@ -36,13 +47,6 @@ SEND_BUFFER_BYTES = 8 * REQUEST_BYTES_MAX
 #: More than a TLS record, so that no decrypted data stays behind where `poll` cannot see it.
 READ_BYTES = 64 << 10
 
-_CONTINUATION, _TEXT, _CLOSE, _PING, _PONG = 0, 1, 8, 9, 10
-_FINAL = _MASKED = 0x80
-_NORMAL_CLOSURE = (1000).to_bytes(2)
-#: The number of further length bytes, by the length field of a frame.
-_LENGTH_BYTES = {126: 2, 127: 8}
-#: The server appends this text to the client's key, and returns the hash (section 1.3).
-_ACCEPT_SUFFIX = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 #: Masks must be unpredictable (section 5.3). One system call fetches this many.
 _MASKS_COUNT = 256
 
@@ -82,22 +86,13 @@ class BlockingSocket:
             self._socket = context.wrap_socket(self._socket, server_hostname=(url.hostname or "").rstrip("."))
         self._socket.setblocking(False)
         self._wait_ms = _waiter_of(self._socket)
-        key = b64encode(os.urandom(16)).decode()
-        fields = {
-            **headers,
-            "Host": url.netloc.rpartition("@")[2],
-            "Connection": "Upgrade",
-            "Upgrade": "websocket",
-            "Sec-WebSocket-Version": "13",
-            "Sec-WebSocket-Key": key,
-        }
-        request = ["GET /stream?notices=1 HTTP/1.1", *map(": ".join, fields.items()), "\r\n"]
-        self._socket.sendall("\r\n".join(request).encode())
+        handshake = Handshake()
+        self._socket.sendall(request_of(link.address, "/stream?notices=1", {**headers, **handshake.headers}))
         until_s = time.monotonic() + CONNECT_SECONDS
-        while b"\r\n\r\n" not in self._received and time.monotonic() < until_s:
+        while END_OF_HEAD not in self._received and time.monotonic() < until_s:
             self._receive(CHECK_SECONDS)
-        head, _, self._received = self._received.partition(b"\r\n\r\n")
-        if not _is_accepted(head.decode("latin-1"), key):
+        head, _, self._received = self._received.partition(END_OF_HEAD)
+        if not handshake.is_accepted(head_of(head)):
             raise self._lost("the WebSocket was not accepted")
         greeting = self._wait_for_answer(SOCKET_ID, until_s)[1]
         self.implicates_link = greeting.get("node") == link.node
@@ -120,7 +115,7 @@ class BlockingSocket:
     def ask(self, frame: bytes, until_s: float) -> tuple[int, dict[str, Any]]:
         """Sends a frame with one request, and returns the status and the body of the response. Raises `NodeLost`."""
         try:
-            self._send(_TEXT, frame)
+            self._send(TEXT, frame)
             return self._wait_for_answer(REQUEST_ID, until_s)
         except CONNECTION_ERRORS as error:
             if self._is_foreign(error):
@@ -131,7 +126,7 @@ class BlockingSocket:
         self.is_wanted = False
         try:
             with self._socket:
-                self._send(_CLOSE, _NORMAL_CLOSURE)
+                self._send(CLOSE, NORMAL_CLOSURE)
         except OSError as error:
             if self._is_foreign(error):
                 raise
@@ -170,13 +165,13 @@ class BlockingSocket:
             if silent_s >= SILENT_SECONDS:
                 raise self._lost(f"the node has been silent for {SILENT_SECONDS:.0f} s")
             if silent_s >= PING_SECONDS:
-                self._send(_PING, b"")
+                self._send(PING, b"")
         return message
 
     def _send(self, opcode: int, payload: bytes) -> None:
         if not self._masks:
             self._masks += unpack("4s" * _MASKS_COUNT, os.urandom(4 * _MASKS_COUNT))
-        self._socket.sendall(_frame_of(opcode, payload, self._masks.pop()))
+        self._socket.sendall(frame_of(opcode, payload, self._masks.pop()))
 
     def _receive(self, seconds: float) -> bool:
         """Reads into the buffer. Returns False if nothing arrives in time."""
@@ -193,30 +188,17 @@ class BlockingSocket:
 
     def _take_message(self) -> bytes | None:
         """Removes frames from the buffer until a message is complete. Returns None if it is still incomplete."""
-        received = self._received
-        while len(received) >= 2:
-            first, size = received[0], received[1]
-            if size & _MASKED:
-                raise self._broken("the connection broke: a frame is masked")
-            start = 2 + _LENGTH_BYTES.get(size, 0)
-            end = start + (size if start == 2 else int.from_bytes(received[2:start]))
-            if len(received) < end:
-                break
-            opcode, payload = first & ~_FINAL, received[start:end]
-            del received[:end]
-            if first == _TEXT | _FINAL:
-                return bytes(payload)
-            if opcode in (_TEXT, _CONTINUATION):
-                self._fragments.append(payload)
-                if first & _FINAL:
-                    fragments, self._fragments = self._fragments, []
-                    return b"".join(fragments)
-            elif first == _PING | _FINAL and size < 126:
-                self._send(_PONG, bytes(payload))
-            elif opcode == _CLOSE:
-                raise self._broken("the node closed the connection")
-            elif opcode != _PONG:
-                raise self._broken("the connection broke: a frame is invalid")
+        try:
+            while (message := take_message(self._received, self._fragments)) is not None:
+                opcode, payload = message
+                if opcode == TEXT:
+                    return payload
+                if opcode == PING:
+                    self._send(PONG, payload)
+                elif opcode == CLOSE:
+                    raise self._broken("the node closed the connection")
+        except InvalidFrame as error:
+            raise self._broken(f"the connection broke: {error}") from None
         return None
 
     def _is_foreign(self, error: Exception) -> bool:
@@ -245,32 +227,6 @@ def _waiter_of(connection: socket.socket) -> Callable[[float], object]:
     poller = select.poll()
     poller.register(connection, select.POLLIN)
     return poller.poll
-
-
-def _is_accepted(head: str, key: str) -> bool:
-    """Returns True if the head of the response completes the handshake for this key (section 4.1)."""
-    status, *lines = head.split("\r\n")
-    fields: dict[str, list[str]] = {}
-    for name, _, values in (line.partition(":") for line in lines):
-        fields.setdefault(name.lower(), []).extend(map(str.strip, values.split(",")))
-    accept = b64encode(sha1((key + _ACCEPT_SUFFIX).encode(), usedforsecurity=False).digest()).decode()
-    return (
-        status.split()[:2] == ["HTTP/1.1", "101"]
-        and [each.lower() for each in fields.get("upgrade", ())] == ["websocket"]
-        and "upgrade" in map(str.lower, fields.get("connection", ()))
-        and fields.get("sec-websocket-accept") == [accept]
-        # The client has offered neither.
-        and fields.keys().isdisjoint(("sec-websocket-extensions", "sec-websocket-protocol"))
-    )
-
-
-def _frame_of(opcode: int, payload: bytes, mask: bytes) -> bytes:
-    """Returns a masked frame. The payload must be shorter than 64 KiB."""
-    size = len(payload)
-    masked = (int.from_bytes(payload) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
-    if size < 126:
-        return pack("!BB4s", opcode | _FINAL, size | _MASKED, mask) + masked
-    return pack("!BBH4s", opcode | _FINAL, 126 | _MASKED, size, mask) + masked
 
 
 _sockets: WeakSet[BlockingSocket] = WeakSet()

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from io import BytesIO
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 from aiohttp import (
@@ -28,9 +28,14 @@ from aiohttp import (
 from .._encoding import encode
 from .link import (
     ANSWER_SECONDS,
+    CONNECT_SECONDS,
+    RENEWALS,
+    SICK_COMMENT,
+    SICK_HEADER,
     Answer,
     Ended,
     Events,
+    Health,
     NodeLost,
     OnHealth,
     OnLate,
@@ -44,7 +49,6 @@ from .link import (
     why,
 )
 
-CONNECT_SECONDS = 2.0
 #: Duration of one long poll of a consumer.
 WAIT_SECONDS = 20.0
 #: Timeout of a long poll on a slow node.
@@ -62,8 +66,6 @@ UNDO_WAIT_SECONDS = 0.5
 TAKEN_MAX = 100
 #: A larger body is written in parts. aiohttp would warn that it blocks the event loop.
 WHOLE_BODY_BYTES_MAX = 1 << 20
-#: A sick node adds this header to its responses with status 200, and this comment to its server-sent events.
-SICK_HEADER, SICK_COMMENT = "Mufakat-Sick", "sick"
 
 #: The operations that use GET. All other operations use POST.
 GET_OPERATIONS = frozenset({
@@ -72,8 +74,6 @@ GET_OPERATIONS = frozenset({
     "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
     "cache.slowlog", "lock.watch", "admin.payload_check", "queue.activity", "queue.exceptions", "queue.groups",
 })  # fmt: skip
-#: The operations that keep a lock, a message or a fill lease from expiring.
-RENEWALS = frozenset({"lock.renew", "lock.renew_many", "queue.extend", "cache.renew"})
 
 _POLLS_ADVICE = "allow WebSockets, or raise the limit of open files"
 _json = msgspec.json
@@ -134,13 +134,6 @@ class Sessions:
                 yield
         finally:
             self._watches -= 1
-
-
-class Health(NamedTuple):
-    node: str | None
-    groups: frozenset[str]
-    cluster: str | None
-    is_sick: bool = False
 
 
 class HttpLink:
@@ -414,27 +407,6 @@ async def _server_sent(response: ClientResponse, on_sick: Callable[[], None]) ->
             data = _json.decode(fields["data"])
             yield {"event": fields.get("event", "message"), "position": fields.get("id", ""), "data": data}
             fields = {}
-
-
-async def open_http(
-    sessions: Sessions,
-    address: str,
-    headers: Mapping[str, str],
-    parse_float: ParseFloat | None = None,
-    on_health: OnHealth | None = None,
-) -> HttpLink:
-    """Returns a link to the node at `address`. Raises `Unreachable` if no Mufakat node responds there."""
-    health = await read_health(sessions.urgent, address, headers)
-    return HttpLink(sessions, address, headers, health, parse_float, on_health)
-
-
-async def is_healthy(session: ClientSession, address: str, headers: Mapping[str, str]) -> bool:
-    """Returns True if the node responds, and is neither unready nor sick. A proxy may hide `/readyz` with a 4xx."""
-    try:
-        async with asyncio.timeout(CONNECT_SECONDS), session.get(f"{address}/readyz", headers=headers) as response:
-            return response.status < 500 and SICK_HEADER not in response.headers
-    except (OSError, ClientError, TimeoutError):
-        return False
 
 
 async def read_health(session: ClientSession, address: str, headers: Mapping[str, str]) -> Health:

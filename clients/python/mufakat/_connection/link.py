@@ -16,15 +16,20 @@ from decimal import Decimal
 from typing import Any, NamedTuple, cast
 
 import msgspec
-from aiohttp import ClientConnectorError, ClientError, ClientSSLError
 
+#: Timeout for connecting. For a WebSocket, it includes the greeting, in which the node describes itself.
+CONNECT_SECONDS = 2.0
 #: Over plain HTTP, a node counts as lost if it passes no health check for this time after the `wait` of a request.
 ANSWER_SECONDS = 3.0
 #: The largest timeout that a node accepts.
 TIMEOUT_MS_MAX = 10**15 - 1
+#: A sick node adds this header to its responses with status 200, and this comment to its server-sent events.
+SICK_HEADER, SICK_COMMENT = "Mufakat-Sick", "sick"
+#: The operations that keep a lock, a message or a fill lease from expiring.
+RENEWALS = frozenset({"lock.renew", "lock.renew_many", "queue.extend", "cache.renew"})
 
 #: These errors of an open connection mean that it is lost. `OSError` includes TLS errors and the kernel's ETIMEDOUT.
-CONNECTION_ERRORS = (OSError, ClientError, RuntimeError)
+CONNECTION_ERRORS = (OSError, RuntimeError)
 #: These errors mean that a response is unreadable. Its connection then counts as lost.
 DECODING_ERRORS = (ValueError, RecursionError, msgspec.DecodeError)
 
@@ -60,6 +65,13 @@ class Answer(NamedTuple):
     body: dict[str, Any]
 
 
+class Health(NamedTuple):
+    node: str | None
+    groups: frozenset[str]
+    cluster: str | None
+    is_sick: bool = False
+
+
 class NodeLost(Exception):
     """The node did not respond. The request may have been executed, or may still be executed."""
 
@@ -70,7 +82,7 @@ class Unreachable(Exception):
     @property
     def is_about_tls(self) -> bool:
         """True if the node is running, but the TLS handshake failed."""
-        return isinstance(self.__cause__, ClientSSLError)
+        return isinstance(self.__cause__, ssl.SSLError)
 
 
 class Ended(Exception):
@@ -154,9 +166,12 @@ def call_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:
 
 def why(error: Exception) -> str:
     """Returns a readable reason for a connection error, preferably the operating system's text."""
-    if not isinstance(error, ClientConnectorError):
-        return str(error) or "timed out"
-    cause = error.os_error
+    # aiohttp's errors have these attributes if no connection was made.
+    cause = getattr(error, "certificate_error", None) or getattr(error, "os_error", None)
+    return (str(error) or "timed out") if cause is None else why_not_connected(cause)
+
+
+def why_not_connected(cause: OSError) -> str:
     if problem := tls_problem(cause):
         return problem
     if isinstance(cause, ConnectionRefusedError):

@@ -16,27 +16,27 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from random import random
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 from urllib.parse import urlsplit
-
-from aiohttp import ClientSession, WSServerHandshakeError
 
 from ..backoff import Backoff
 from ..errors import Refused
 from .blocking_pool import BlockingPool
 from .blocking_socket import BlockingSocket
 from .ca_file import CaFile
-from .http import HttpLink, Sessions, is_healthy, open_http
-from .link import OnLost, ParseFloat, Reader, Unreachable
+from .connector import Connector, NotUpgraded
+from .link import CONNECT_SECONDS, OnLost, ParseFloat, Reader, Unreachable
 from .other_clusters import OtherCluster, check_cluster
-from .sessions import open_polling_session, open_session
 from .waiters import Flag, SharedTask
 from .websocket import NoWebSocket, WebSocketLink, open_websocket
 
+if TYPE_CHECKING:
+    from .http import HttpLink
+
 #: A connection to one node.
-Link = WebSocketLink | HttpLink
+Link: TypeAlias = "WebSocketLink | HttpLink"
 #: Any connection that can carry an attempt.
-Connection = Link | BlockingSocket
+Connection: TypeAlias = "Link | BlockingSocket"
 
 #: For this long after a node has failed, all other nodes are tried first.
 AVOIDED_SECONDS = 5.0
@@ -83,6 +83,7 @@ class Nodes:
 
     def __init__(
         self,
+        connector: type[Connector],
         addresses: Iterable[str],
         headers: Mapping[str, str],
         parse_float: ParseFloat | None = None,
@@ -96,9 +97,7 @@ class Nodes:
         self._parse_float = parse_float
         self._trust = trust
         self._on_lost = on_lost
-        self._session: ClientSession | None = None
-        #: Plain HTTP has a second pool, so that renewals and acks never wait for a connection behind long polls.
-        self._http: Sessions | None = None
+        self._connector = connector(trust)
         #: The current node of each group.
         self._chosen: dict[str, Node] = {}
         self._finding: dict[str, SharedTask[Link]] = {}
@@ -213,10 +212,7 @@ class Nodes:
         if tasks:
             await asyncio.wait(tasks)
         await asyncio.gather(*(node.link.close() for node in self._nodes.values() if node.link is not None))
-        sessions = self._session, *(() if self._http is None else (self._http.quick, self._http.polling))
-        self._session = self._http = None
-        for session in filter(None, sessions):
-            await session.close()
+        await self._connector.close()
 
     async def _find(self, group: str) -> Link:
         """Connects to a node of the group. If an attempt is slow, the next node is tried concurrently."""
@@ -302,9 +298,9 @@ class Nodes:
 
     async def _is_healthy(self, node: Node) -> bool:
         """Asks the node. An open connection is no proof: the node may be frozen, starting or partitioned."""
-        if self._session is None or not await is_healthy(self._session, node.address, self._headers):
+        if self.is_closed or not await is_healthy(self._connector, node.address, self._headers):
             return False
-        if isinstance(node.link, HttpLink):
+        if node.link is not None and not isinstance(node.link, WebSocketLink):
             # An unused HTTP link does not notice that its node has recovered.
             node.link.note_health(is_sick=False)
         return True
@@ -333,11 +329,11 @@ class Nodes:
     async def _open(self, node: Node) -> Node:
         """Connects to the node, unless it is connected. Raises `Unreachable` or `Refused`."""
         if node.link is None or not node.link.is_open:
-            session = self._session = self._session or open_session(self._trust)
             try:
-                link = await self._open_link(session, node.address)
+                link = await self._open_link(node.address)
                 given = [each.address for each in self._nodes.values() if each.is_given]
-                await check_cluster(session, self._headers, link, None if node.is_given else node.cluster, given)
+                expected = None if node.is_given else node.cluster
+                await check_cluster(self._connector, self._headers, link, expected, given)
             except Unreachable:
                 node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
                 raise
@@ -347,12 +343,12 @@ class Nodes:
             self.learn(link, link.site)
         return node
 
-    async def _open_link(self, session: ClientSession, address: str) -> Link:
+    async def _open_link(self, address: str) -> Link:
         """Connects by WebSocket, or else by plain HTTP."""
         on_health = self._leave_sick_nodes
         try:
             return await open_websocket(
-                session,
+                self._connector,
                 address,
                 self._headers,
                 parse_float=self._parse_float,
@@ -360,11 +356,20 @@ class Nodes:
                 on_health=on_health,
             )
         except NoWebSocket:
-            self._http = self._http or Sessions(session, open_session(self._trust), open_polling_session(self._trust))
-            return await open_http(self._http, address, self._headers, self._parse_float, on_health)
-        except WSServerHandshakeError as error:
+            return await self._connector.open_http(address, self._headers, self._parse_float, on_health)
+        except NotUpgraded as error:
             reason = "unauthenticated" if error.status == 401 else "forbidden"
             raise Refused(_HANDSHAKE[error.status], reason=reason) from None
+
+
+async def is_healthy(connector: Connector, address: str, headers: Mapping[str, str]) -> bool:
+    """Returns True if the node responds, and is neither unready nor sick. A proxy may hide `/readyz` with a 4xx."""
+    try:
+        async with asyncio.timeout(CONNECT_SECONDS):
+            status, is_sick = await connector.read_readiness(address, headers)
+    except (Unreachable, TimeoutError):
+        return False
+    return status < 500 and not is_sick
 
 
 def _relevance(error: Exception) -> tuple[bool, bool]:

@@ -4,16 +4,20 @@ An address such as 127.0.0.1:8100 may belong to a cluster on the client's own ma
 address must report the same cluster id as the node that has advertised it. Nodes without an id pass.
 """
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from aiohttp import ClientSession
-
-from .http import Health, HttpLink, read_health
-from .link import Unreachable
+from .connector import Connector
+from .link import Health, Unreachable
 from .websocket import WebSocketLink
+
+if TYPE_CHECKING:
+    from .http import HttpLink
 
 
 class OtherCluster(Unreachable):
@@ -21,7 +25,7 @@ class OtherCluster(Unreachable):
 
 
 async def check_cluster(
-    session: ClientSession,
+    connector: Connector,
     headers: Mapping[str, str],
     link: WebSocketLink | HttpLink,
     expected: str | None,
@@ -43,7 +47,7 @@ async def check_cluster(
         others = (each for group in link.site.keys() - link.groups for each in link.site[group])
         checks += [(f"{url.scheme}://{each}", expected) for each in others]
     try:
-        asked = (read_health(session, address, headers) for address, _ in checks)
+        asked = (connector.read_health(address, headers) for address, _ in checks)
         found = await asyncio.gather(*asked, return_exceptions=True)
         if not any(isinstance(it, Health) and it.cluster == id for it, (_, id) in zip(found, checks, strict=True)):
             raise OtherCluster(

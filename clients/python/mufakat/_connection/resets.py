@@ -12,27 +12,17 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from contextlib import suppress
-from struct import pack
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 from weakref import WeakKeyDictionary, WeakSet
 
-from aiohttp import ClientResponse, ClientWebSocketResponse, TCPConnector
+from aiohttp import ClientError, ClientResponse, ClientWebSocketResponse, TCPConnector
+
+from .link import CONNECTION_ERRORS
+from .tcp import reset_on_close
 
 if TYPE_CHECKING:
     from aiohttp.client_proto import ResponseHandler
     from aiohttp.connector import Connection
-
-#: The `struct linger` that turns lingering on, with a time of 0.
-_NO_LINGERING = pack("HH" if sys.platform == "win32" else "ii", 1, 0)
-#: The position of `tcpi_retransmits` and `tcpi_probes` in Linux's `struct tcp_info`. An acknowledgement clears both.
-_UNANSWERED = slice(2, 4)
-
-
-def reset_on_close(connection: socket.socket) -> None:
-    # macOS rejects the option if the peer has already reset the connection. uvloop rejects a closed socket.
-    with suppress(OSError, ValueError):
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
 
 
 class ResettingConnector(TCPConnector):
@@ -68,6 +58,10 @@ class ResettingResponse(ClientResponse):
 
 
 class ResettingWebSocket(ClientWebSocketResponse):
+    """A `Socket`."""
+
+    errors: ClassVar[tuple[type[Exception], ...]] = (*CONNECTION_ERRORS, ClientError)
+
     def __init__(
         self, reader: Any, writer: Any, protocol: Any, response: ClientResponse, *more: Any, **options: Any
     ) -> None:
@@ -75,17 +69,7 @@ class ResettingWebSocket(ClientWebSocketResponse):
         self._handshake = response
 
     def reset(self) -> None:
-        """Ends the connection at once, and discards the data that has not left this host."""
         self._handshake.close()
-
-    def is_losing_packets(self) -> bool:
-        """Returns True if the kernel's last retransmission is unacknowledged. Only Linux reports that."""
-        if sys.platform == "linux" and (connection := self.get_extra_info("socket")) is not None:
-            with suppress(OSError, ValueError):
-                # A simulated socket returns 0.
-                info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _UNANSWERED.stop)
-                return bool(info) and any(info[_UNANSWERED])
-        return False
 
 
 _connectors: WeakSet[ResettingConnector] = WeakSet()

@@ -1,23 +1,90 @@
-"""Creates the HTTP sessions of a client, with their connection pools and name lookups."""
+"""Connects with aiohttp. Creates the HTTP sessions of a client, with their connection pools and name lookups."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
-from aiohttp import ClientRequest, ClientSession, ThreadedResolver
+from aiohttp import (
+    ClientError,
+    ClientRequest,
+    ClientSession,
+    ClientWSTimeout,
+    ThreadedResolver,
+    WSServerHandshakeError,
+)
 
 from .._system_threads import has_greenlets, in_new_thread, original
 from .ca_file import CaFile
+from .connector import CLOSE_SECONDS, NotUpgraded, Socket
+from .http import HttpLink, Sessions, read_health
+from .link import SICK_HEADER, Health, OnHealth, ParseFloat, Unreachable, why
 from .resets import ResettingConnector, ResettingResponse, ResettingWebSocket
 
 #: Maximum number of connections for requests that a node answers at once.
 CONNECTIONS_MAX = 100
 #: The event loop of the sync client can watch 512 sockets on Windows.
 WINDOWS_POLLS_MAX = 384
+
+
+class HttpConnector:
+    """A `Connector` that uses aiohttp."""
+
+    def __init__(self, trust: CaFile | None) -> None:
+        self._trust = trust
+        self._opened: ClientSession | None = None
+        #: Plain HTTP has further pools, so that renewals and acks never wait for a connection behind long polls.
+        self._http: Sessions | None = None
+
+    @property
+    def _session(self) -> ClientSession:
+        self._opened = self._opened or open_session(self._trust)
+        return self._opened
+
+    async def open_socket(self, address: str, query: Mapping[str, str], headers: Mapping[str, str]) -> Socket:
+        try:
+            socket = await self._session.ws_connect(
+                f"{address}/stream",
+                params=query,
+                headers=headers,
+                autoping=False,
+                compress=0,
+                max_msg_size=0,
+                timeout=ClientWSTimeout(ws_close=CLOSE_SECONDS),
+            )
+        except WSServerHandshakeError as error:
+            raise NotUpgraded(error.status) from error
+        except (OSError, ClientError) as error:
+            raise Unreachable(f"{address}: {why(error)}") from error
+        return cast(ResettingWebSocket, socket)
+
+    async def open_http(
+        self, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None, on_health: OnHealth | None
+    ) -> HttpLink:
+        if (sessions := self._http) is None:
+            sessions = Sessions(self._session, open_session(self._trust), open_polling_session(self._trust))
+            self._http = sessions
+        return HttpLink(sessions, address, headers, await self.read_health(address, headers), parse_float, on_health)
+
+    async def read_health(self, address: str, headers: Mapping[str, str]) -> Health:
+        return await read_health(self._session, address, headers)
+
+    async def read_readiness(self, address: str, headers: Mapping[str, str]) -> tuple[int, bool]:
+        try:
+            async with self._session.get(f"{address}/readyz", headers=headers) as response:
+                return response.status, SICK_HEADER in response.headers
+        except (OSError, ClientError) as error:
+            raise Unreachable(f"{address}: {why(error)}") from error
+
+    async def close(self) -> None:
+        sessions = self._opened, *(() if self._http is None else (self._http.quick, self._http.polling))
+        self._opened = self._http = None
+        for session in filter(None, sessions):
+            await session.close()
 
 
 def open_session(trust: CaFile | None, connections_max: int = CONNECTIONS_MAX) -> ClientSession:

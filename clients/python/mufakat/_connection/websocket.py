@@ -17,16 +17,17 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any, cast
+from typing import Any
 
 import msgspec
-from aiohttp import ClientError, ClientSession, ClientWSTimeout, WSMsgType, WSServerHandshakeError
 
 from .._encoding import encode
-from .http import RENEWALS
+from .connector import Connector, NotUpgraded, Socket
+from .frames import PING, PONG, TEXT
 from .link import (
-    CONNECTION_ERRORS,
+    CONNECT_SECONDS,
     DECODING_ERRORS,
+    RENEWALS,
     TIMEOUT_MS_MAX,
     Answer,
     Ended,
@@ -44,11 +45,9 @@ from .link import (
     timeout_ms,
     why,
 )
-from .resets import ResettingWebSocket
+from .tcp import is_losing_packets
 from .waiters import Waiters
 
-#: Timeout for connecting, including the greeting: the first frame, in which the node describes itself.
-CONNECT_SECONDS = 2.0
 #: A ping is sent after this much silence, if requests or subscriptions are pending.
 PING_SECONDS = 1.0
 #: The connection counts as lost after this much silence.
@@ -58,8 +57,6 @@ CHECK_SECONDS = 0.25
 #: At most this many pauses of the client extend one silence, so that a busy client still detects a frozen node.
 #: Sending a ping and reading its pong takes three iterations of the event loop.
 PAUSES_MAX = 3
-#: Timeout for the node's close frame.
-CLOSE_SECONDS = 0.5
 
 #: Temporary handshake errors: the node is stopping or overloaded, or a proxy cannot reach it.
 TEMPORARY_STATUSES = (429, 502, 503, 504)
@@ -96,7 +93,7 @@ class WebSocketLink:
     def __init__(
         self,
         address: str,
-        socket: ResettingWebSocket,
+        socket: Socket,
         greeting: Mapping[str, Any],
         parse_float: ParseFloat | None = None,
         on_lost: OnLost | None = None,
@@ -149,7 +146,7 @@ class WebSocketLink:
         self._watch: asyncio.TimerHandle | None = None
         self._watch_due_s = 0.0
         self._lost: NodeLost | None = None
-        self._closing: asyncio.Task[bool] | None = None
+        self._closing: asyncio.Task[object] | None = None
         self._reading = asyncio.create_task(self._read(), name=f"mufakat reads {address}")
 
     @property
@@ -277,7 +274,7 @@ class WebSocketLink:
 
     def _check_abandoned(self) -> None:
         # A slow node keeps its connection. It already has the write, so a reset would only harm the other requests.
-        if self._abandoned and self._socket.is_losing_packets():
+        if self._abandoned and is_losing_packets(self._socket.get_extra_info("socket")):
             self._end("the network loses the packets to the node")
 
     def await_late(self, end: asyncio.Future[Any]) -> None:
@@ -319,8 +316,8 @@ class WebSocketLink:
 
     async def _write_frame(self, frame: bytes) -> None:
         try:
-            await self._socket.send_frame(frame, WSMsgType.TEXT)
-        except CONNECTION_ERRORS as error:
+            await self._socket.send_frame(frame, TEXT)
+        except self._socket.errors as error:
             self._end(f"the connection broke: {error}")
 
     def _take_frame(self) -> bytes:
@@ -334,19 +331,19 @@ class WebSocketLink:
         return b"[%b]" % b",".join(taken.values())
 
     async def _read(self) -> None:
-        why = "the node closed the connection"
+        why, errors = "the node closed the connection", self._socket.errors + DECODING_ERRORS
         try:
             while True:
                 message = await self._socket.receive()
                 self._received_s, self._pauses = self._loop.time(), 0
-                if message.type is WSMsgType.TEXT:
+                if message.type == TEXT:
                     for number, status, body in self._read_frame(message.data):
                         self._answer(number, status, body)
-                elif message.type is WSMsgType.PING:
-                    await self._socket.pong(message.data)
-                elif message.type is not WSMsgType.PONG:
+                elif message.type == PING:
+                    await self._socket.send_frame(message.data, PONG)
+                elif message.type != PONG:
                     break
-        except (*CONNECTION_ERRORS, *DECODING_ERRORS) as error:
+        except errors as error:
             why = f"the connection broke: {error}"
         finally:
             self._end(why)
@@ -391,7 +388,7 @@ class WebSocketLink:
         self._line.wake_all()
         if not is_orderly:
             self._socket.reset()
-        # Closing also ends the reader task. The node has `CLOSE_SECONDS` to send its close frame.
+        # Closing also ends the reader task.
         self._closing = asyncio.create_task(self._socket.close(), name=f"mufakat disconnects from {self.address}")
         if self._watch is not None:
             self._watch.cancel()
@@ -446,8 +443,8 @@ class WebSocketLink:
 
     async def _ping(self) -> None:
         try:
-            await self._socket.ping()
-        except CONNECTION_ERRORS as error:
+            await self._socket.send_frame(b"", PING)
+        except self._socket.errors as error:
             self._end(f"the connection broke: {error}")
         finally:
             self._writing = None
@@ -483,7 +480,7 @@ class WebSocketEvents(Events):
 
 
 async def open_websocket(
-    session: ClientSession,
+    connector: Connector,
     address: str,
     headers: Mapping[str, str],
     node: str = "",
@@ -496,7 +493,6 @@ async def open_websocket(
     """Connects to the node at `address`, such as `http://a:8000`.
 
     Args:
-        session: a result of `open_session`.
         node: the id of another node, to which the node at `address` forwards the connection.
         via: the id of an intermediate node. Needed if the node at `address` does not know the target `node`.
         on_lost: called when the connection is lost.
@@ -505,30 +501,21 @@ async def open_websocket(
     Raises:
         Unreachable: the connection failed or timed out.
         NoWebSocket: the server does not accept WebSockets.
-        WSServerHandshakeError: access was denied with status 401 or 403.
+        NotUpgraded: access was denied with status 401 or 403.
     """
     query = {"node": node, "via": via, "notices": "" if on_health is None else "1"}
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
-            socket = await session.ws_connect(
-                f"{address}/stream",
-                params={name: value for name, value in query.items() if value},
-                headers=headers,
-                autoping=False,
-                compress=0,
-                max_msg_size=0,
-                timeout=ClientWSTimeout(ws_close=CLOSE_SECONDS),
-            )
+            socket = await connector.open_socket(address, {name: it for name, it in query.items() if it}, headers)
             try:
                 ((_, status, greeting),) = _decode((await socket.receive()).data)
                 if node and status >= 400:
                     raise NotRelayed(greeting)
-                resetting = cast(ResettingWebSocket, socket)
-                return WebSocketLink(address, resetting, greeting, parse_float, on_lost, on_health)
+                return WebSocketLink(address, socket, greeting, parse_float, on_lost, on_health)
             except BaseException:
                 await socket.close()
                 raise
-    except WSServerHandshakeError as error:
+    except NotUpgraded as error:
         if error.status in (401, 403):
             raise
         if error.status in TEMPORARY_STATUSES:
@@ -538,5 +525,5 @@ async def open_websocket(
         raise Unreachable(
             f"{address}: the greeting lacks {error}; if the node's release is old, upgrade it"
         ) from error
-    except (OSError, ClientError, TimeoutError, msgspec.MsgspecError, ValueError, TypeError) as error:
+    except (OSError, TimeoutError, msgspec.MsgspecError, ValueError, TypeError) as error:
         raise Unreachable(f"{address}: {why(error)}") from error

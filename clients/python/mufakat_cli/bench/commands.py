@@ -80,4 +80,8 @@ def command(
         rate=rate,
         size=size,
     )
+    from mufakat import Client
+
+    # The load comes from the connections that programs use.
+    cluster.client = cluster.connect(Client)
     click.get_current_context().exit(cluster.run(lambda client: run_benchmark(plan, client, is_json=cluster.is_json)))

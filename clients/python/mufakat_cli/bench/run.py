@@ -12,7 +12,8 @@ from time import perf_counter
 
 import click
 
-from mufakat import Client, MufakatError, Refused
+from mufakat import MufakatError, Refused
+from mufakat._client_base import ClientBase
 
 from ..connection import TIMEOUT_SECONDS, to_command_error
 from ..errors import CommandFailed, NoCluster
@@ -43,7 +44,7 @@ WORKLOADS: Mapping[str, Callable[[Plan, Sequence[Sender]], Workload]] = {
 _SIGNALS = [each for each in signal.Signals if each.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")]
 
 
-async def run_benchmark(plan: Plan, client: Client, *, is_json: bool) -> int:
+async def run_benchmark(plan: Plan, client: ClientBase, *, is_json: bool) -> int:
     """Returns the exit code. Raises `CommandFailed` or `MufakatError` if the load cannot start."""
     senders = [Sender(client.new_calls()) for _ in range(min(plan.clients, CONNECTIONS_MAX))]
     try:

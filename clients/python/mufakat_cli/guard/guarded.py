@@ -7,7 +7,7 @@ import asyncio
 import os
 import signal
 import socket
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
@@ -15,9 +15,19 @@ from . import guard
 from .pool import GuardPool
 from .starting import start_guard
 
+#: Time between SIGTERM and SIGKILL.
+KILL_SECONDS = 5.0
 #: The guard gets regular updates of the time left. With 8 s left, the next update follows after 2 s.
 REFRESH_FRACTION = 1 / 4
 REFRESH_SECONDS_MIN = 0.01
+
+
+def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
+    """Installs `on_signal` as the handler of each signal that is not ignored."""
+    for number in numbers:
+        # Leave ignored signals (as under `nohup` or a shell's `&`) alone, so that the command ignores them too.
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,14 +11,14 @@ from ..output import visible
 from .periods import Period
 
 if TYPE_CHECKING:
-    from mufakat import Client
+    from mufakat._client_base import ClientBase
 
 #: Timeout for releasing the lock after Ctrl-C.
 RELEASE_SECONDS = 2.0
 
 
 async def acquire_and_print(
-    client: "Client",
+    client: "ClientBase",
     fields: Mapping[str, Any],
     wait: float,
     period: Period | None,
@@ -59,7 +59,7 @@ async def acquire_and_print(
 
 
 async def _acquire(
-    client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
+    client: "ClientBase", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
     """Sends `lock.acquire` and returns the response. Releases the lock again if the next period is already done."""
     from mufakat import MufakatError
@@ -76,7 +76,7 @@ async def _acquire(
     return {"ok": False, "reason": "done", "period": period.following}
 
 
-async def _release(client: "Client", key: str, owner: str) -> None:
+async def _release(client: "ClientBase", key: str, owner: str) -> None:
     from mufakat import MufakatError
 
     try:

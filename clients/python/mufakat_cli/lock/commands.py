@@ -31,10 +31,12 @@ from .periods import period_of
 from .wait_graph import WaitGraph, deadlock
 
 if TYPE_CHECKING:
-    from mufakat import Client
+    from mufakat._client_base import ClientBase
 
 #: The largest value of `--wait` that the cluster allows.
 WAIT_SECONDS_MAX = 3600.0
+#: The default TTL of `lock run`.
+TTL_SECONDS = 30.0
 
 _OWNER = "The owner of the hold. Makes TOKEN optional."
 _PERIOD_START = click.option(
@@ -202,9 +204,11 @@ def status_command(cluster: Cluster, key: str) -> None:
 def watch_command(cluster: Cluster, key: str, count: int | None) -> None:
     """Print the holders of the lock KEY, and a new line after each change."""
 
-    async def follow(client: "Client") -> None:
+    async def follow(client: "ClientBase") -> None:
+        from mufakat import Lock
+
         left = count
-        async with aclosing(client.lock(key).watch()) as changes:
+        async with aclosing(Lock(client, key, ttl=TTL_SECONDS, wait=None, shared=False).watch()) as changes:
             async for holders in changes:
                 rows = [asdict(each) for each in holders]
                 cluster.print_response({"ok": True, "key": key, "holders": rows}, partial(_print_holders, rows))
@@ -308,7 +312,7 @@ def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None
 @click.option(
     "--ttl",
     type=Seconds(above=True),
-    default=30.0,
+    default=TTL_SECONDS,
     show_default=True,
     help="Time until the lock expires if this host dies.",
 )
@@ -364,6 +368,8 @@ def run_command(
     words = command_of(words)
     period = period_of(once, period_start, every)
     # Imported late, so that `--help` stays fast.
+    from mufakat import Lock
+
     from .running import NOT_ASKED, LockedCommand
 
     try:
@@ -374,13 +380,11 @@ def run_command(
 
     if also and (period or value or slots or take > 1):
         raise click.UsageError("`--also` cannot be combined with --once, --every, --value or --slots.")
-    options: dict[str, Any] = {"ttl": ttl, "wait": wait, "shared": shared}
+    name = None if period is None else period.name
     try:
-        if also:
-            lock = client.locks(key, *also, **options)
-        else:
-            name = None if period is None else period.name
-            lock = client.lock(key, period=name, slots=slots, take=take, value=value, **options)
+        lock = Lock(
+            client, key, *also, ttl=ttl, wait=wait, shared=shared, period=name, slots=slots, take=take, value=value
+        )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     sys.exit(asyncio.run(LockedCommand(words, lock, period).run(client)))

@@ -14,7 +14,7 @@ import click
 from ..values import UNIT_SECONDS, duration_seconds
 
 if TYPE_CHECKING:
-    from mufakat import Client
+    from mufakat._client_base import ClientBase
 
 #: The periods that follow the calendar, and the format of their names for `strftime`.
 FORMATS = {"hour": "%Y-%m-%dT%HZ", "day": "%Y-%m-%d", "week": "%G-W%V", "month": "%Y-%m"}
@@ -35,7 +35,7 @@ class Period(NamedTuple):
     #: The name of the next period. None for a label that the user has chosen.
     following: str | None = None
 
-    async def is_overtaken(self, client: "Client", key: str) -> bool:
+    async def is_overtaken(self, client: "ClientBase", key: str) -> bool:
         """Returns True if the next period is done, for example on a host whose clock is ahead. Needs the lock.
 
         The caller then skips the job. A lock stores only one done period, so a run for Monday would overwrite

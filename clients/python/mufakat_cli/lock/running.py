@@ -12,34 +12,26 @@ the command.
 import asyncio
 import os
 import signal
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 
-from mufakat import AlreadyDone, Client, Held, Lock, LockLost, LockTimeout, MufakatError
+from mufakat import AlreadyDone, Held, Lock, LockLost, LockTimeout, MufakatError
+from mufakat._client_base import ClientBase
 from mufakat.locks import lost_error
 
 from ..advice import suggest
 from ..connection import to_command_error
 from ..errors import BadUsage, CommandFailed
 from ..guard.guard import FORWARDED_SIGNALS
-from ..guard.guarded import Guarded
+from ..guard.guarded import KILL_SECONDS, Guarded, add_signal_handlers
 from ..output import note
 from .periods import Period
 
-KILL_SECONDS = 5.0
 #: A notice is printed after waiting this long for a lock.
 NOTICE_SECONDS = 1.0
 
 #: Exit codes of `lock run` itself. Like those of timeout(1) and env(1), they rarely collide with the exit codes of
 #: a command. 126 and 127 mean that the command could not be started (see `guard`).
 LOST, NOT_FREE, NOT_ASKED = 123, 124, 125
-
-
-def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
-    """Installs `on_signal` as the handler of each signal that is not ignored."""
-    for number in numbers:
-        # Leave ignored signals (as under `nohup` or a shell's `&`) alone, so that the command ignores them too.
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
 
 
 class LockedCommand:
@@ -59,7 +51,7 @@ class LockedCommand:
         self._leads_a_group = not _is_in_foreground()
         self._was_signalled = False
 
-    async def run(self, client: Client) -> int:
+    async def run(self, client: ClientBase) -> int:
         """Waits for the lock, runs the command, and returns the exit code."""
         task = asyncio.current_task()
         assert task is not None, "a coroutine always runs in a task"
@@ -88,7 +80,7 @@ class LockedCommand:
         except MufakatError as error:
             return _report_error(error, lock.key)
 
-    async def _run_locked(self, client: Client, lock: Lock) -> int:
+    async def _run_locked(self, client: ClientBase, lock: Lock) -> int:
         notice = f"Waiting for `{lock.key}`: {suggest('lock', 'status', lock.keys[0])} shows the holder."
         waiting = asyncio.get_running_loop().call_later(NOTICE_SECONDS, note, notice)
         async with lock as held:

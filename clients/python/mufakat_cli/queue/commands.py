@@ -559,8 +559,10 @@ def _setting(name: str, value: Any) -> str:
 @with_cluster_and_json
 def groups_command(cluster: Cluster, queue: str, top: int) -> None:
     """List the message groups of QUEUE that have the most ready messages."""
+    from mufakat import Queue
+
     stats_of(cluster, queue)
-    groups = cluster.run(lambda client: client.queue(queue).largest_groups(top))
+    groups = cluster.run(lambda client: Queue(client, queue, visibility=None).largest_groups(top))
 
     def show() -> None:
         rows = [

@@ -11,8 +11,8 @@ from ..connection import PAGE_MAX
 from .limits import is_held_back, is_stopped
 
 if TYPE_CHECKING:
-    from mufakat import Client, Queues
-    from mufakat.messages import Source
+    from mufakat._client_base import ClientBase
+    from mufakat._source import Source
 
 
 def with_set_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -40,11 +40,7 @@ def source_from(names: Sequence[str], prefix: str | None, *, is_strict: bool) ->
     return Source(unique, prefix or "", is_strict)
 
 
-def queues_of(client: "Client", source: "Source") -> "Queues":
-    return client.queues(source.names or None, prefix=source.prefix or None, strict=source.strict)
-
-
-async def find_held_back(client: "Client", source: "Source") -> Mapping[str, Any] | None:
+async def find_held_back(client: "ClientBase", source: "Source") -> Mapping[str, Any] | None:
     """Returns a queue of the source whose ready messages wait for a limit. Prefers one that is only slowed down."""
     if source.is_single:
         stats = await client.ask("queue.stats", {"queue": source.names[0]}, changes=False)
@@ -64,7 +60,7 @@ async def find_held_back(client: "Client", source: "Source") -> Mapping[str, Any
     return min(found.values(), key=is_stopped, default=None)
 
 
-async def _listed(client: "Client", **query: Any) -> AsyncGenerator[Mapping[str, Any]]:
+async def _listed(client: "ClientBase", **query: Any) -> AsyncGenerator[Mapping[str, Any]]:
     while True:
         response = await client.ask("queue.list", {**query, "limit": PAGE_MAX}, changes=False)
         for queue in response["queues"]:

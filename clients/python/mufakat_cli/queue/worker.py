@@ -23,19 +23,19 @@ from typing import Any
 
 import click
 
-from mufakat import Client, Hold, Message, MufakatError, Overloaded, Queues, Refused, Unavailable
+from mufakat import Hold, Message, MufakatError, Overloaded, Queue, Queues, Refused, Unavailable
+from mufakat._client_base import ClientBase
 from mufakat._consuming.message import VISIBILITY_SECONDS
 from mufakat._working.jobs import Jobs
-from mufakat.messages import END_SECONDS, EXTENDED_SHARE, Source
+from mufakat.messages import END_SECONDS, EXTENDED_SHARE, RETRY, Source
 
 from ..errors import CommandFailed
 from ..guard.guard import FORWARDED_SIGNALS
-from ..guard.guarded import Exit, Guarded
+from ..guard.guarded import KILL_SECONDS, Exit, Guarded, add_signal_handlers
 from ..guard.pool import GuardPool
-from ..lock.running import KILL_SECONDS, add_signal_handlers
 from ..output import as_json, as_raw, as_text, note, seconds, visible, warn
 from .limits import held_back, is_stopped
-from .sets import find_held_back, queues_of
+from .sets import find_held_back
 
 #: Maximum time that one request waits for a message.
 TAKE_SECONDS = 20.0
@@ -91,7 +91,7 @@ class Worker:
         self._is_unavailable = False
         self._ended_by: signal.Signals | None = None
 
-    async def run(self, client: Client) -> int:
+    async def run(self, client: ClientBase) -> int:
         """Works until the idle time has passed, or until a signal arrives. Returns the exit code.
 
         Raises:
@@ -100,7 +100,7 @@ class Worker:
             OSError: the command cannot be run.
         """
         self._end_by_signals()
-        work = queues_of(client, self._source)
+        work = Queues(client, self._source, None, RETRY)
         try:
             async with client, aclosing(self._guards):
                 await self._prepare(client)
@@ -118,7 +118,7 @@ class Worker:
                 raise
         return 0 if self._ended_by is None else 128 + self._ended_by
 
-    async def _prepare(self, client: Client) -> None:
+    async def _prepare(self, client: ClientBase) -> None:
         """Fails early on a wrong address, because a request for a message may wait for a long time."""
         if not self._source.is_single:
             listed = await client.ask("queue.list", {"prefix": self._source.prefix, "limit": 1}, changes=False)
@@ -126,7 +126,7 @@ class Worker:
                 note(f"No queue starts with `{self._source.prefix}` yet; waiting for messages.")
             return
         (name,) = self._source.names
-        stats = await client.queue(name).stats()
+        stats = await Queue(client, name, visibility=None).stats()
         if not stats["exists"]:
             note(f"There is no queue `{name}` yet; waiting for messages.")
 
@@ -141,7 +141,7 @@ class Worker:
 
         add_signal_handlers(FORWARDED_SIGNALS, on_signal)
 
-    async def _receive(self, queue: Queues, client: Client) -> None:
+    async def _receive(self, queue: Queues, client: ClientBase) -> None:
         while (message := await self._next(queue, client)) is not None:
             self._jobs.start(message, self._work(message, client), "work on").add_done_callback(self._on_worked)
 
@@ -152,7 +152,7 @@ class Worker:
         if unfinished := await self._jobs.drain(self._drain_s):
             click.echo(f"{unfinished} command(s) did not finish within --drain.", err=True)
 
-    async def _next(self, queue: Queues, client: Client) -> Message[Any] | None:
+    async def _next(self, queue: Queues, client: ClientBase) -> Message[Any] | None:
         """Returns the next message, or None when the idle time has passed."""
         while True:
             if len(self._jobs.running) >= self._concurrency:
@@ -198,7 +198,7 @@ class Worker:
         self._is_unavailable = False
         return message
 
-    async def _work(self, message: Message[Any], client: Client) -> None:
+    async def _work(self, message: Message[Any], client: ClientBase) -> None:
         subject = f"Message {message.id}" + ("" if self._source.is_single else f" of `{message.queue}`")
         async with message:
             if message.visibility is None:

@@ -17,6 +17,7 @@ from ..backends.backend import Backend
 from ..backends.containers import DockerBackend
 from ..backends.docker_engine import Engine, ImageNotBuilt, detect_engine
 from ..backends.local import SERVE_COMMAND, LocalBackend
+from ..backends.shortcut import keep_shortcut
 from ..backends.wiping import holds_anything, wipe_nodes
 from ..errors import ClusterError, Conflict
 from ..home import DOWN, STARTING, UP, Cluster, Home, Record, new_cluster
@@ -148,6 +149,7 @@ def up(context: LauncherContext, options: UpOptions) -> Backend:
         else:
             backend = _up_running(context, cluster, options)
         backend = context.backend(replace(backend.cluster, state=UP))
+        keep_shortcut(home, backend)
     processes = backend.processes()
     nodes = [node for node in backend.topology.nodes if processes[node.id].is_running]
     seconds, found = wait_ready(backend, nodes, timeout_seconds=context.timeout_seconds)
