@@ -105,7 +105,7 @@ QUEUE = Conversion(
         "settings",
     ),
     replaced=("empty_since_ms", "name"),
-    unused=("by_group", "dedup", "due_ms", "groups", "held_up", "move_scope", "running", "scopes", "turn"),
+    unused=("by_group", "dedup", "due_ms", "groups", "held_up", "move_scope", "running", "scopes", "snoozes", "turn"),
 )
 
 

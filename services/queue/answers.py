@@ -45,11 +45,18 @@ class Message(Struct):
     headers: Raw | UnsetType = UNSET
     #: Earlier deliveries ended in a timeout or a disconnect. The message may crash consumers, so process it alone.
     suspect: bool | UnsetType = UNSET
+    #: Seconds since the send. Like the next two fields, it is missing until all nodes support it.
+    age_s: float | UnsetType = UNSET
+    group: str | UnsetType = UNSET
+    #: If this delivery fails, the queue's `max_deliveries` makes the message a dead letter.
+    last_attempt: bool | UnsetType = UNSET
 
 
 class Delivered(Answer, kw_only=True):
     """One message. `receipt` identifies this delivery, and `delivery` is the delivery count, starting at 1.
-    `visibility` is the time to acknowledge or extend it, in seconds. It is missing until all nodes support it."""
+    `visibility` is the time to acknowledge or extend it, in seconds. `age_s` is the time since the send.
+    `last_attempt` is true if a failure makes the message a dead letter. These fields and `group` are missing until
+    all nodes support them."""
 
     msg_id: str
     payload: Raw
@@ -59,6 +66,9 @@ class Delivered(Answer, kw_only=True):
     visibility: float | UnsetType = UNSET
     headers: Raw | UnsetType = UNSET
     suspect: bool | UnsetType = UNSET
+    age_s: float | UnsetType = UNSET
+    group: str | UnsetType = UNSET
+    last_attempt: bool | UnsetType = UNSET
 
 
 class DeliveredMany(Answer, kw_only=True):
@@ -221,6 +231,9 @@ class QueueState(Struct, kw_only=True):
     oldest_age_s: float | None
     #: Age of the oldest delivery that is still in flight.
     oldest_running_s: float | None
+    #: The highest `snoozed_s` of its messages, and the id of that message.
+    longest_snoozed_s: float | None
+    longest_snoozed_id: str | None
     #: The limit that holds back the oldest ready message.
     limited_by: LimitName | None
     #: The rest of the queue's hold.
@@ -316,6 +329,8 @@ class PeekedMessage(Struct):
     receipt: str | UnsetType = UNSET
     #: Age of the current delivery.
     running_s: float | UnsetType = UNSET
+    #: Time from the first snooze or hold since the last failed attempt to the end of the latest one, or until now.
+    snoozed_s: float | UnsetType = UNSET
     group: str | UnsetType = UNSET
     dedup_id: str | UnsetType = UNSET
     headers: Raw | UnsetType = UNSET

@@ -234,6 +234,7 @@ class NackBody(Struct, forbid_unknown_fields=True):
         Delay | None, Meta(description="default: the queue's backoff; 0: its `retry_delay` if set, otherwise none")
     ] = None
     unseen: Annotated[bool, Meta(description="processing has not started; do not count this delivery")] = False
+    snooze: Annotated[bool, Meta(description="run again after `delay`, behind the others; uses no attempt")] = False
     reason: Reason = None
     hold: Hold = None
     queue: Raw = field(default_factory=Raw)
@@ -424,8 +425,11 @@ def ack_batch_of(messages: list[str | AckItem]) -> AckBatch:
 def nack_of(body: NackBody) -> Nack:
     if body.hold and not body.delay:
         raise bad_request("The field `hold` needs a `delay`, which is its duration.")
-    delay_ms = milliseconds(body.delay)
-    return Nack(message_id_of(body.msg_id), body.receipt, delay_ms, body.unseen, body.reason or "", body.hold or "")
+    if body.snooze and body.delay is None:
+        raise bad_request("The field `snooze` needs a `delay`, after which the message runs again.")
+    # A client that repeats a snooze at an older node sends `unseen` instead. That must count as the same request.
+    delay_ms, unseen = milliseconds(body.delay), body.unseen or body.snooze
+    return Nack(message_id_of(body.msg_id), body.receipt, delay_ms, unseen, body.reason or "", body.hold or "")
 
 
 def reject_of(body: RejectBody) -> Reject:

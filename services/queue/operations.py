@@ -280,12 +280,17 @@ async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | N
     """Requeue a message, after a backoff or a `delay`.
 
     The default backoff is 0, 1, 2, 4 seconds and so on, up to 300. The message then goes ahead of the other messages
-    with the same priority. With `hold`, its message group or its queue delivers nothing during the `delay`.
+    with the same priority. With `snooze`, it goes behind them, and the delivery uses no attempt. A `hold` is a
+    snooze during which the message's group or queue delivers nothing.
     """
     asked = bodies.nack_of(body)
     command = fit_reason(call, asked)
-    if body.delay is None and call.node().machine.version >= commands.Nack.FIELDS_SINCE["backs_off"]:
-        # `asked` lacks the flag, so that a retry after an upgrade counts as the same request.
+    # `asked` lacks the flags that depend on the log version, so a retry after an upgrade is the same request.
+    version, fields_since = call.node().machine.version, commands.Nack.FIELDS_SINCE
+    if body.snooze or body.hold:
+        # In an older log version, `unseen` alone saves the attempt.
+        command = msgspec.structs.replace(command, unseen=True, snooze=version >= fields_since["snooze"])
+    elif body.delay is None and version >= fields_since["backs_off"]:
         command = msgspec.structs.replace(command, backs_off=True)
     return to_answer(await _tracked(call, command, asked), GivenBack, NotCurrent)
 

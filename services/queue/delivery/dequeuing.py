@@ -13,7 +13,7 @@
 from collections import deque
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, RUNNING_SINCE
+from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DELIVERY_FACTS_SINCE, RUNNING_SINCE
 
 from ..admission.capacity import too_many_in_flight
 from ..replicated import life_cycle
@@ -144,6 +144,10 @@ class Dequeuer:
         }
         if self._store.version >= BACKOFF_SINCE:
             result["visibility"] = (due_ms - self._store.time_ms) / 1000
+        if self._store.version >= DELIVERY_FACTS_SINCE:
+            result["age_s"] = (self._store.time_ms - message.enqueued_ms) / 1000
+            if 0 < queue.settings.max_deliveries <= delivered.deliveries:
+                result["last_attempt"] = True
         return result if message.details is None else with_content(result, message)
 
     def pop(self, context: ApplyContext, command: Pop) -> DequeueResult:
@@ -173,8 +177,11 @@ class Dequeuer:
 
 
 def with_content(delivery: DeliveryResult, message: Message) -> DeliveryResult:
-    """Adds the payload and headers to a delivery. Sets `suspect` if the message may have crashed its consumers."""
+    """Adds the payload, group and headers. Sets `suspect` if the message may have crashed its consumers."""
     result: DeliveryResult = {**delivery, "payload": message.payload}
+    # The group and the age have the same log version.
+    if message.details is not None and message.details.group and "age_s" in delivery:
+        result["group"] = message.details.group
     if message.details is not None and message.details.headers:
         result["headers"] = message.details.headers
     if message.details is not None and message.details.unanswered == SUSPECT_UNANSWERED:
@@ -182,9 +189,18 @@ def with_content(delivery: DeliveryResult, message: Message) -> DeliveryResult:
     return result
 
 
+def repeated(stored: DeliveryResult, message: Message, now_ms: int) -> DeliveryResult:
+    """Returns a stored delivery for a retried request."""
+    result = with_content(stored, message)
+    if "age_s" in result:
+        result["age_s"] = (now_ms - message.enqueued_ms) / 1000
+    return result
+
+
 def without_content(result: DeliveryResult) -> DeliveryResult:
     """Returns the delivery without the fields that `with_content` adds."""
     kept: DeliveryResult = {**result, "payload": b""}
+    kept.pop("group", None)
     kept.pop("headers", None)
     kept.pop("suspect", None)
     return kept

@@ -2,9 +2,9 @@
 
 A message is in progress while it is in flight or waits for a retry. The module `group_turns` has the rules.
 
-The *position* of a message is its sort key, normally its id. A requeued dead letter, or a message moved from another
-queue, gets a new position at the end. A message that was enqueued with a delay does not block later messages, unless
-its flag `keeps_position` is set.
+The *position* of a message is its sort key, normally its id. A requeued dead letter, a message moved from another
+queue, and a snoozed message of a group without order get a new position at the end. A message that was enqueued with
+a delay does not block later messages, unless its flag `keeps_position` is set.
 
 A group sorts its messages by *rank*: by priority, and then by position. That index also yields the order by position
 alone, so a changed concurrency converts no message.
@@ -52,6 +52,10 @@ class MessageGroup(Struct, gc=False):
         if rank is None or rank > 0:
             return rank
         return rank % POSITIONS if by_priority else min([each % POSITIONS for each in self._first_ranks()])
+
+    def priorities(self) -> Iterator[int]:
+        """Yields each priority of the waiting messages once."""
+        return (-(rank // POSITIONS) for rank in self._first_ranks())
 
     def positions(self, after: int = 0) -> Iterator[int]:
         """Yields the waiting positions above `after`, in ascending order."""

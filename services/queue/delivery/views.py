@@ -84,6 +84,22 @@ def oldest_ids(store: QueueStore, queue: Queue, *, with_held_up: bool) -> list[i
     return ids
 
 
+def is_ordered(store: QueueStore, queue: Queue, group: str) -> bool:
+    return store.dispatcher.limiter.is_ordered(queue, group)
+
+
+def rival_priorities(store: QueueStore, queue: Queue, group: str, *, of_queue: bool) -> Iterator[int]:
+    """Yields the priorities of the ready messages that a message of `group` could overtake within its group. With
+    `of_queue`, those of the messages that the queue offers follow."""
+    groups = queue.groups
+    if groups is not None and (ready := groups.ready_of(group)) is not None and not is_ordered(store, queue, group):
+        yield from ready.priorities()
+        if ready.active:
+            yield store.messages[groups.id_at(ready.active)].priority
+    if of_queue:
+        yield from (store.messages[each].priority for each in queue.lanes.heads(store.messages, both=False))
+
+
 # The limits
 
 

@@ -167,6 +167,7 @@ def _oldest_ready(store: QueueStore, queue: Queue) -> Message | None:
 def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> QueueResult:
     counters, dead_usage = queue.counters, fullest(store, queue, shown.version)
     limits = views.limit_counts(queue, now_ms)
+    snoozed = None if queue.snoozes is None else queue.snoozes.longest(now_ms)
     return {
         "queue": queue.name,
         "ready": queue.ready,
@@ -177,6 +178,8 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
         "dead_elsewhere": dead_elsewhere(store, queue),
         "oldest_age_s": _seconds_since(oldest_ready_ms(store, queue), now_ms),
         "oldest_running_s": oldest_running_s(queue, now_ms),
+        "longest_snoozed_s": None if snoozed is None else snoozed[0] / 1000,
+        "longest_snoozed_id": None if snoozed is None else str(snoozed[1]),
         "limited_by": limited_by(store, queue, now_ms),
         "held_for_s": limits.held_for_s,
         "exceptions": limits.exceptions,
@@ -388,6 +391,8 @@ def _peeked(
         shown["running_s"] = running_s
     if message.details is not None:
         _add_details(shown, message.details, now_ms)
+        if message.details.snoozed_ms:
+            shown["snoozed_s"] = max(0, message.snoozed_for_ms(now_ms)) / 1000
     return shown
 
 

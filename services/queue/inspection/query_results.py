@@ -44,6 +44,8 @@ class QueueResult(TypedDict):
     dead_elsewhere: int
     oldest_age_s: float | None
     oldest_running_s: float | None
+    longest_snoozed_s: float | None
+    longest_snoozed_id: str | None
     limited_by: LimitName | None
     held_for_s: float | None
     exceptions: int
@@ -90,6 +92,7 @@ class MessageResult(TypedDict):
     node: str | None
     receipt: NotRequired[str]
     running_s: NotRequired[float]
+    snoozed_s: NotRequired[float]
     group: NotRequired[str]
     dedup_id: NotRequired[str]
     headers: NotRequired[bytes]

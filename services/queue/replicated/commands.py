@@ -246,7 +246,7 @@ class Nack(Command[NackResult], frozen=True):
 
     OP = "nack"
     DESCRIPTION = Description("queue.nack", "msg_id", numbered("message"))
-    FIELDS_SINCE: ClassVar = {"reason": 7, "hold": 18, "backs_off": 19}
+    FIELDS_SINCE: ClassVar = {"reason": 7, "hold": 18, "backs_off": 19, "snooze": 22}
     msg_id: int
     receipt: str | None = None
     delay_ms: int = 0
@@ -258,6 +258,8 @@ class Nack(Command[NackResult], frozen=True):
     hold: str = ""
     #: If true, the default backoff applies in a queue whose `retry_ms` is not set.
     backs_off: bool = False
+    #: If true, the delivery does not count, and the message goes behind the others (`life_cycle.snooze`).
+    snooze: bool = False
 
 
 class GiveBack(Command[CommandResult], frozen=True):

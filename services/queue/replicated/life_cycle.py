@@ -1,4 +1,4 @@
-"""The life cycle of a message: requeuing, dead-lettering and expiry.
+"""The life cycle of a message: requeuing, snoozing, dead-lettering and expiry.
 
 Nothing here reads a clock: time is an argument. The "log version" selects the rules by which all replicas apply
 log entries. The `*_SINCE` constants keep the old behavior for entries of older versions.
@@ -17,7 +17,9 @@ from mufakat_server.services.base.replicated.versions import (
 )
 
 from ..admission import dead_letters
+from ..delivery import views
 from ..sweeps import leftovers
+from .commands import Nack
 from .messages import (
     DEAD,
     DELAYED,
@@ -76,12 +78,8 @@ def requeue(
     """
     settings = queue.settings
     deliveries = message.deliveries - unseen
-    if message.is_cancelled:
-        cancel(store, queue, message_id, message)
-        return "cancelled"
-    if store.is_expired(queue, message):
-        store.expire(queue, message_id, message)
-        return "expired"
+    if message.is_cancelled or store.is_expired(queue, message):
+        return _discard(store, queue, message_id, message)
     if is_late and message.is_last_attempt:
         dead_letter(store, context, queue, message_id, message, reason=LAST_ATTEMPT_REASON, is_late=is_late)
         return "dead"
@@ -103,12 +101,45 @@ def requeue(
             count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
         if count != before:
             back = back.with_unanswered(count)
+    if not unseen and back.details is not None and back.details.snoozed_ms:
+        back = back.with_details(snoozed_ms=0)
     if reason:
-        if context.version >= DEAD_MARK_SINCE and back.details is not None and back.details.source:
-            back = back.with_details(is_dead_letter=back.is_dead_letter)
-        back = back.with_details(failure=_failure(context, message, reason, is_late))
+        back = _with_failure(context, back, _failure(context, message, reason, is_late))
     store.move(queue, message_id, message, back)
     return "delayed" if delay_ms else "ready"
+
+
+def snooze(store: QueueStore, context: ApplyContext, queue: Queue, message: Message, command: Nack) -> RequeuedState:
+    """Ends a delivery without using an attempt. `end_delay` later puts the message behind the ready ones."""
+    if message.is_cancelled or store.is_expired(queue, message):
+        return _discard(store, queue, command.msg_id, message)
+    back = message.moved(DELAYED, context.time_ms + max(1, command.delay_ms), message.receipt, message.deliveries - 1)
+    first_ms = (back.details or NO_DETAILS).snoozed_ms or max(1, context.time_ms)
+    # The consumer has responded, so the message is no suspect.
+    back = back.with_details(snoozed_ms=first_ms, unanswered=0)
+    if command.hold and message.priority:
+        # Otherwise the message would be the first again after each hold, and the others would never run.
+        rivals = views.rival_priorities(store, queue, message.group, of_queue=command.hold == "queue")
+        back = replace(back, priority=min([message.priority, *rivals]))
+    if command.reason:
+        back = _with_failure(context, back, _failure(context, message, command.reason, is_late=False))
+    store.move(queue, command.msg_id, message, back)
+    return "delayed"
+
+
+def _discard(store: QueueStore, queue: Queue, message_id: int, message: Message) -> RequeuedState:
+    """Removes a message that was cancelled or has expired during its delivery."""
+    if message.is_cancelled:
+        cancel(store, queue, message_id, message)
+        return "cancelled"
+    store.expire(queue, message_id, message)
+    return "expired"
+
+
+def _with_failure(context: ApplyContext, message: Message, failure: Failure) -> Message:
+    if context.version >= DEAD_MARK_SINCE and message.details is not None and message.details.source:
+        message = message.with_details(is_dead_letter=message.is_dead_letter)
+    return message.with_details(failure=failure)
 
 
 def dead_letter(
@@ -125,7 +156,7 @@ def dead_letter(
     dead = message.moved(DEAD, 0, message.receipt, message.deliveries)
     if reason or context.version >= FAILURES_SINCE:
         since_ms = context.time_ms if context.version >= AGES_SINCE else 0
-        dead = dead.with_details(failure=_failure(context, message, reason, is_late), since_ms=since_ms)
+        dead = dead.with_details(failure=_failure(context, message, reason, is_late), since_ms=since_ms, snoozed_ms=0)
     queue.counters.dead_lettered += 1
     if not _forward_dead_letter(store, context, queue, message_id, message, dead):
         store.move(queue, message_id, message, dead)
@@ -183,6 +214,11 @@ def end_delay(store: QueueStore, context: ApplyContext, queue: Queue, message_id
         ready = ready.with_details(arrived_ms=context.time_ms)
     elif context.version >= AGES_SINCE:
         ready = ready.with_details(since_ms=context.time_ms)
+    if ready.details is not None and ready.details.snoozed_ms:
+        # Without a receipt, the message waits for its turn like a new one. A returned message would go first.
+        ready = replace(ready, receipt=0)
+        if ready.group and not views.is_ordered(store, queue, ready.group):
+            ready = ready.with_details(position=store.last_position())
     store.move(queue, message_id, message, ready)
 
 

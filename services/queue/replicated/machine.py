@@ -32,7 +32,7 @@ from mufakat_server.services.base.replicated.versions import (
 from ..admission import dead_letters
 from ..admission.arrivals import NewMessages
 from ..admission.capacity import Capacity, report_disk, total_usage
-from ..delivery.dequeuing import Dequeuer, with_content, without_content
+from ..delivery.dequeuing import Dequeuer, repeated, without_content
 from ..delivery.queue_sets import Source
 from ..delivery.views import QUEUE
 from ..moves.apply import cancel_move, move, move_on
@@ -209,7 +209,7 @@ class QueueMachine:
                 return None
             self.store.dispatcher.finish(context)
             expiry.update_due_times(self.store)
-        return {**kept, "messages": [with_content(delivery, message) for delivery, message in current]}
+        return {**kept, "messages": [repeated(*each, context.time_ms) for each in current]}
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
         """Processes the deadlines up to `context.time_ms`. The work per log entry is limited, so that a million
@@ -417,6 +417,8 @@ class QueueMachine:
         queue = self.store.queues[message.queue]
         if command.hold and (error := self._hold(queue, message, command)):
             return {**error}
+        if command.snooze:
+            return {"ok": True, "state": life_cycle.snooze(self.store, context, queue, message, command)}
         state = life_cycle.requeue(
             self.store,
             context,

@@ -135,6 +135,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     until_started: bool = False
     #: The value of `Message.is_dead_letter`, if `failure` no longer shows it.
     is_dead_letter: bool | None = None
+    #: The time of the first snooze or hold since the last failed attempt, or 0.
+    snoozed_ms: int = 0
 
     @property
     def reserved_id(self) -> str:
@@ -182,7 +184,8 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     state: int
     #: End of the delay or of the visibility timeout. A value above `DATED_MS` encodes a wall clock date.
     due_ms: int
-    #: Identifies the latest delivery. 0 if there was none since the message was enqueued or left the dead letters.
+    #: Identifies the latest delivery. 0 if there was none since the message was enqueued, left the dead letters,
+    #: or became ready after a snooze.
     receipt: int
     deliveries: int
     #: The consumer that has the message. None if the message is not in flight or the consumer is unknown.
@@ -253,6 +256,12 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         """The time since which a ready message has waited for a consumer. A delay is not waiting time."""
         details = self.details or NO_DETAILS
         return details.since_ms or details.arrived_ms or self.enqueued_ms
+
+    def snoozed_for_ms(self, now_ms: int) -> int:
+        """Returns the time from `Details.snoozed_ms`, which must be set, to the end of the latest snooze. So a
+        message that was snoozed once and then waits in a backlog does not look stuck."""
+        assert self.details is not None, "the message was snoozed"
+        return (now_ms if self.state == DELAYED else self.details.since_ms) - self.details.snoozed_ms
 
     def position(self, message_id: int) -> int:
         """Returns the sort key within the message group."""

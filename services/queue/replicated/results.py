@@ -48,7 +48,7 @@ class EnqueueBatchResult(SendResult, total=False):
 
 
 class DeliveryResult(TypedDict):
-    """One delivered message. A stored result has an empty `payload`, and neither `headers` nor `suspect`."""
+    """One delivered message. A stored result has an empty `payload`, and no `group`, `headers` or `suspect`."""
 
     msg_id: str
     payload: bytes | PayloadRef
@@ -58,6 +58,10 @@ class DeliveryResult(TypedDict):
     queue: str
     #: The visibility timeout of this delivery, in seconds. Missing before `BACKOFF_SINCE`.
     visibility: NotRequired[float]
+    #: These three are missing before `DELIVERY_FACTS_SINCE`. The last two are present only if they apply.
+    age_s: NotRequired[float]
+    last_attempt: NotRequired[bool]
+    group: NotRequired[str]
     headers: NotRequired[bytes]
     #: True if the message may have crashed its consumers.
     suspect: NotRequired[bool]

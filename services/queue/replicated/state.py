@@ -26,6 +26,7 @@ from ..delivery.message_groups import MessageGroups
 from ..delivery.scopes import Scopes
 from ..moves.scope import MoveScope
 from ..storage.group_index import GroupIndex
+from ..storage.snooze_index import SnoozeIndex
 from .commands import Configure
 from .limits import (
     BACKOFF_MS,
@@ -233,7 +234,7 @@ class Queue:
     __slots__ = (
         "by_group", "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_large_bytes", "dedup", "delayed",
         "due_ms", "empty_since_ms", "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready",
-        "running", "scopes", "settings", "turn",
+        "running", "scopes", "settings", "snoozes", "turn",
     )  # fmt: skip
 
     def __init__(
@@ -259,6 +260,8 @@ class Queue:
         self.dead_by_age: SortedSet[int] = SortedSet()
         #: The delayed and dead messages that have a message group. The index is created on first use.
         self.by_group: GroupIndex | None = None
+        #: The messages that were snoozed or held. The index is created on first use.
+        self.snoozes: SnoozeIndex | None = None
         #: The size of all messages, including overhead, and the size of the dead letters among them.
         self.bytes = 0
         self.dead_bytes = 0
@@ -328,6 +331,10 @@ class Queue:
     def enter(self, message_id: int, message: Message) -> None:
         """Registers a message in its new state."""
         state = message.state
+        if message.details is not None and message.details.snoozed_ms:
+            if self.snoozes is None:
+                self.snoozes = SnoozeIndex()
+            self.snoozes.add(message_id, message)
         if state == READY:
             self.ready += 1
             if self.move_scope is not None:
@@ -378,7 +385,7 @@ class Queue:
     def take_parts(self) -> list[object]:
         """Unregisters all messages. Returns the old data in small parts, for the caller to free gradually."""
         parts: list[object] = [self.in_flight, self.running]
-        for each in (self.delayed, self.dead, self.dead_by_age, self.dedup, self.by_group):
+        for each in (self.delayed, self.dead, self.dead_by_age, self.dedup, self.by_group, self.snoozes):
             parts += () if each is None else each.take_parts()
         self.in_flight, self.running = set(), {}
         self.ready = self.bytes = self.dead_bytes = self.dead_large_bytes = 0
@@ -387,6 +394,8 @@ class Queue:
     def leave(self, message_id: int, message: Message) -> None:
         """Unregisters a message from its old state."""
         state = message.state
+        if self.snoozes is not None and message.details is not None and message.details.snoozed_ms:
+            self.snoozes.remove(message_id, message)
         if state == READY:
             self.ready -= 1
             if self.move_scope is not None:

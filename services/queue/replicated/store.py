@@ -359,9 +359,12 @@ class QueueStore:
         """Returns the details of a redriven or moved message, with a position at the end of its message group."""
         if not details.group or context.version < REQUEUE_SINCE:
             return None if details == NO_DETAILS else details
-        position = self.next_id
-        self.next_id = position + 1
-        return msgspec.structs.replace(details, position=position)
+        return msgspec.structs.replace(details, position=self.last_position())
+
+    def last_position(self) -> int:
+        """Returns a new position in a message group, which is behind all existing messages."""
+        self.next_id += 1
+        return self.next_id - 1
 
     def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
         assert message.details is not None, "the message has details"

@@ -39,6 +39,8 @@ class Job:
     turn: tuple[int, int] | None = None
     #: True if it was offered ahead of an earlier message while its group had no order.
     has_passed: bool = False
+    #: True while it waits for the end of a snooze.
+    is_snoozed: bool = False
 
     @property
     def scope(self) -> Scope:
@@ -198,6 +200,9 @@ class DeliveryTwin:
         self.now_ms = now_ms
         for job in sorted(self.jobs.values(), key=lambda each: (each.due_ms, each.id)):
             if 0 < job.due_ms <= now_ms:
+                if job.is_snoozed:
+                    job.was_delivered = job.is_snoozed = False
+                    job.position = job.position if self.is_ordered(job.scope) else next(self._numbers)
                 self._set(job, "ready")
         self._give_turns()
 
@@ -237,6 +242,12 @@ class DeliveryTwin:
         if isinstance(command, commands.Extend):
             if not job.is_cancelled or self.version >= CANCELLED_EXTEND_SINCE:
                 job.due_ms = self.now_ms + command.visibility_ms
+        elif isinstance(command, commands.Nack) and command.snooze:
+            stopped = self.offered(job.queue) if hold == "queue" else []
+            if hold and job.group and not self.is_ordered(job.scope):
+                stopped += self._of(job.scope, "ready")
+            job.priority, job.is_snoozed = min(each.priority for each in (job, *stopped)), True
+            self._set(job, "delayed", max(1, command.delay_ms))
         elif isinstance(command, commands.Nack):
             self._set(job, "delayed" if command.delay_ms else "ready", command.delay_ms)
         else:

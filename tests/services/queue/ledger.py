@@ -47,6 +47,11 @@ class Account:
     #: The entry that put the message into its state. Only a sweep that starts later may affect the message.
     entered_index: int
     is_cancelled: bool = False
+    #: The deliveries in its queue that count towards `max_deliveries`.
+    attempts: int = 0
+    #: The start of its snoozes in a row, and the end of the latest one. The end is 0 during a snooze.
+    snoozed_ms: int = 0
+    woken_ms: int = 0
     #: The features that had an effect on this message.
     features: set[str] = field(default_factory=set)
 
@@ -197,10 +202,34 @@ class Ledger:
             self.expect(not self._is_expired(account) and not account.is_cancelled, "delivery", account)
             if isinstance(self._command, commands.DequeueFromSet):
                 account.features.add("sets")
+        self._follow_attempts(account, new)
         was_purged, account.record = self._is_purged(account), new
         stays_purged = was_purged and self._is_purged(account) and new.queue == old.queue and old.state != DEAD
         if (new.queue, new.state) != (old.queue, old.state) and not stays_purged:
             account.entered_index = index
+
+    def _follow_attempts(self, account: Account, new: Message) -> None:
+        old, now_ms = account.record, self.driver.time_ms
+        if new.queue != old.queue or old.state == DEAD:
+            account.attempts = account.snoozed_ms = 0
+        elif old.state == IN_FLIGHT != new.state and self._is_snooze(account):
+            self.expect(new.state == DELAYED and new.due_ms >= now_ms + self._command.delay_ms, "snooze", new)
+            account.features.add("snoozes")
+            account.attempts -= 1
+            account.snoozed_ms, account.woken_ms = account.snoozed_ms or now_ms, 0
+        elif old.state == IN_FLIGHT != new.state:
+            account.snoozed_ms = 0
+        elif old.state == DELAYED and account.snoozed_ms:
+            account.woken_ms = now_ms
+            if self._settings(account).group_concurrency != 1:
+                account.order = self.driver.index, new.position(account.id)
+        account.attempts += old.state != IN_FLIGHT == new.state
+        self.expect(new.deliveries == account.attempts, "attempts", (account, new))
+        is_lowered = self._is_snooze(account) and self._command.hold and new.priority < old.priority
+        self.expect(new.priority == old.priority or is_lowered, "priority", (account, new))
+
+    def _is_snooze(self, account: Account) -> bool:
+        return self._is_named(account, commands.Nack) and self._command.snooze
 
     def _is_named(self, account: Account, *kinds: type) -> bool:
         return isinstance(self._command, kinds) and self._command.msg_id == account.id
@@ -212,7 +241,7 @@ class Ledger:
         return account.record.state == IN_FLIGHT and (is_late or is_refused)
 
     def _has_failed(self, account: Account) -> bool:
-        is_last = 0 < self._settings(account).max_deliveries <= account.record.deliveries
+        is_last = 0 < self._settings(account).max_deliveries <= account.attempts and not self._is_snooze(account)
         return self._has_returned(account) and (is_last or self._is_named(account, commands.Reject))
 
     def _is_expired(self, account: Account) -> bool:
@@ -286,7 +315,7 @@ class Ledger:
         """One step keeps the order of a group's messages that have the same priority, even if the group has none."""
         moved = [each for each in taken if each.sent.group and records[each.id].queue != each.record.queue]
         for one, other in permutations([each for each in moved if not each.may_be_overtaken], 2):
-            is_alike = (one.sent.group, one.sent.priority) == (other.sent.group, other.sent.priority)
+            is_alike = (one.sent.group, one.record.priority) == (other.sent.group, other.record.priority)
             if is_alike and one.order < other.order and not other.record.receipt:
                 is_kept = records[one.id].position(one.id) < records[other.id].position(other.id)
                 self.expect(is_kept or one.record.receipt, "group order", (one, other))
@@ -492,5 +521,9 @@ class Ledger:
         if queue.scopes is not None and queries.limited_by(self.store, queue, now_ms):
             for each in self._in(name, READY):
                 each.features.add("limits")
+        snoozed = [each for each in self._in(name, READY, DELAYED, IN_FLIGHT) if each.snoozed_ms]
+        durations = {each.id: (each.woken_ms or now_ms) - each.snoozed_ms for each in snoozed}
+        duration_ms, id = (queue.snoozes and queue.snoozes.longest(now_ms)) or (None, None)
+        self.expect(duration_ms == durations.get(id) == max(durations.values(), default=None), "snoozed", durations)
         since_ms = min((each.since_ms for each in self._in(name, READY)), default=now_ms)
         self.expect(queries.oldest_ready_s(self.store, name, now_ms) <= (now_ms - since_ms) / 1000, "age", name)

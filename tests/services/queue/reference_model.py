@@ -219,7 +219,11 @@ class ReferenceQueues:
             consumer=(command.consumer, command.node) if command.consumer else None,
         )
         self.next_receipt += 1
+        is_last = 0 < self.settings[message["queue"]]["max_deliveries"] <= message["deliveries"]
         return {
+            **({"last_attempt": True} if is_last else {}),
+            **({"group": message["group"]} if message["group"] else {}),
+            "age_s": (now_ms - message["enqueued"]) / 1000,
             **({"headers": message["headers"]} if message["headers"] else {}),
             **({"suspect": True} if message["unanswered"] >= 2 else {}),
             "msg_id": str(message["id"]),

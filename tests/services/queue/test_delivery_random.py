@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from mufakat_server.services.base.replicated.versions import UNORDERED_GROUPS_SINCE
+from mufakat_server.services.base.replicated.versions import KNOWN, UNORDERED_GROUPS_SINCE
 from mufakat_server.services.queue.delivery import fifo, group_turns, message_groups, views
 from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.inspection import queries
@@ -16,7 +16,7 @@ from tests.services.queue.delivery_twin import DeliveryTwin
 from tests.services.queue.driver import Driver
 from tests.tiers import seeds
 
-OLD, NEW = UNORDERED_GROUPS_SINCE - 1, UNORDERED_GROUPS_SINCE
+OLD, NEW = UNORDERED_GROUPS_SINCE - 1, KNOWN
 QUEUES, GROUPS = ("q1", "q2"), ("", "a", "a", "b", "c")
 SETS = (QueueSet.of_prefix("q"), QueueSet.of_list(QUEUES), QueueSet.of_list(QUEUES[::-1], is_strict=True))
 IN_FLIGHT_MAX = 7
@@ -60,6 +60,8 @@ def random_command(rng, store, concurrencies=(0, 1, 1, 2, 3)):
     message_id, delay_ms = rng.choice(running), rng.choice((0, 0, 200, 900))
     hold = rng.choice(("", "", "", "group" if store.messages[message_id].group else "queue")) if delay_ms else ""
     nack = commands.Nack(message_id, delay_ms=delay_ms, hold=hold, reason=rng.choice(("", "failed")))
+    if rng.random() < 0.4 and store.version >= commands.Nack.FIELDS_SINCE["snooze"]:
+        nack = replace(nack, unseen=True, snooze=True)
     others = commands.Ack(message_id), commands.Reject(message_id), commands.Extend(message_id, None, 2_000)
     return rng.choice((nack, nack, *others))
 
@@ -208,7 +210,7 @@ def test_replica_that_is_restored_at_every_step_equals_the_others(seed, monkeypa
 def test_groups_with_a_concurrency_of_1_deliver_as_before(seed):
     """The queues have no order, but each group has an exception."""
     rng = random.Random(seed)
-    (old, first), (new, _) = started(OLD, rng), started(NEW, rng)
+    (old, first), (new, _) = started(OLD, rng), started(UNORDERED_GROUPS_SINCE, rng)
     first = [*first[:2], *(commands.Configure(name, group_concurrency=3) for name in QUEUES)]
     first += [commands.ConfigureGroup(name, group, 1) for name in QUEUES for group in GROUPS[1:]]
     for command in first:

@@ -11,7 +11,7 @@ def test_replayed_result_contains_the_complete_delivery(queue):
     answer = queue(command)
     kept = queue.machine.to_store(answer)
 
-    assert kept["messages"][0].keys() == {"msg_id", "payload", "receipt", "delivery", "queue", "visibility"}
+    assert kept["messages"][0].keys() == {"msg_id", "payload", "receipt", "delivery", "queue", "visibility", "age_s"}
     assert queue.machine.repeat(queue.entry(), command, kept) == answer
 
 

@@ -20,7 +20,7 @@ from tests.services.queue.ledger import Ledger
 
 FEATURES = (
     "groups", "delays", "deduplication", "dead_letters", "moves", "full_queues", "then", "schedules", "sweeps",
-    "sets", "limits",
+    "sets", "limits", "snoozes",
 )  # fmt: skip
 SQS = "sqs.fifo"
 QUEUES = ("jobs", SQS)
@@ -52,6 +52,7 @@ class Workload:
             "sweeps": {self._start_sweep: 3, self._continue_sweep: 6},
             "sets": {self._receive_from_set: 10},
             "limits": {self._limit_deliveries: 5},
+            "snoozes": {self._snooze: 10},
         }
         for feature in self._features:
             weights |= extra.get(feature, {})
@@ -122,6 +123,15 @@ class Workload:
             commands.Nack(choice(self._in_flight() or [0]), delay_ms=700, hold=choice(("group", "queue"))),
         ]
         self._apply(choice(changes))
+
+    def _snooze(self) -> None:
+        choice = self._rng.choice
+        id, delay_ms, hold = (
+            choice(self._in_flight() or [0]),
+            choice((0, 300, 700)),
+            choice(("", "", "group", "queue")),
+        )
+        self._apply(commands.Nack(id, None, delay_ms, unseen=True, hold=hold if delay_ms else "", snooze=True))
 
     def _remove_limits(self) -> None:
         for queue in QUEUES:

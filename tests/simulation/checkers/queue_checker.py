@@ -8,7 +8,7 @@ The rules rely on these facts:
 - Receipts increase within a Raft group, so they give the order in which deliveries began.
 - A deq with an unknown outcome (`UnknownReceive`) may take a message at any later time, and the node may requeue that
   message without counting the delivery. After such a request, the rules do not require any message to be available.
-- A redrive resets the delivery count of dead letters.
+- A redrive resets the delivery count of dead letters. A snooze or a hold takes one delivery off the count.
 """
 
 from __future__ import annotations
@@ -237,9 +237,18 @@ class _Checker:
     def _check_numbers(self, life: MessageHistory) -> Iterator[str]:
         """Checks that delivery counts increase up to `max_deliveries`, and that a rejected message stays dead."""
         sent, taken = life.sent, life.taken
+        snoozes = {each.receipt: each for each in life.endings if each.is_snooze and each.ok is not False}
         for one, other in pairwise(taken):
-            if other.number <= one.number and not self._redriven(life.queue, one.asked_us, other.told_us):
+            snooze = snoozes.get(one.receipt) if isinstance(one, Delivery) else None
+            if self._redriven(life.queue, one.asked_us, other.told_us):
+                continue
+            if other.number + (snooze is not None) <= one.number:
                 yield f"the number of deliveries does not rise: {one} and then {other}"
+            if snooze is not None and snooze.ok and other.number > one.number and not self._may_miss(other):
+                yield f"{snooze} used an attempt: {one} and then {other}"
+        for snooze in snoozes.values():
+            if snooze.state == "dead":
+                yield f"{snooze} made a dead letter"
         since_us, maximum = self._record.configured.get(life.queue, (0, 0))
         if maximum and sent is not None and sent.asked_us > since_us:
             for each in taken:
@@ -251,6 +260,11 @@ class _Checker:
                     is_later = isinstance(each, Popped) or each.receipt > ending.receipt
                     if is_later and not self._redriven(life.queue, ending.asked_us, each.told_us):
                         yield f"{each} came after its message was rejected, {ending}, and nobody moved it back"
+
+    def _may_miss(self, taken: Delivery | Popped) -> bool:
+        """Returns True if the history may lack an earlier delivery from the same queue."""
+        unknown = (*self._record.untold, *self._record.retried)
+        return any(each.queue == taken.queue and each.asked_us < taken.told_us for each in unknown)
 
     def _check_delays(self, life: MessageHistory) -> Iterator[str]:
         """Checks that a message is not delivered before its initial delay or the delay of a nack has passed."""

@@ -75,6 +75,8 @@ class Ending:
     visibility_s: float = 0.0
     #: Only for a nack.
     delay_s: float = 0.0
+    #: True for a snooze or a hold, which uses no attempt.
+    is_snooze: bool = False
 
 
 @dataclass(slots=True)
@@ -142,6 +144,8 @@ class Record:
     told_again: list[ReplayedDelivery] = field(default_factory=list)
     looks: list[EmptyReceive] = field(default_factory=list)
     untold: list[UnknownReceive] = field(default_factory=list)
+    #: The deqs that got a response after a retry. That response omits the deliveries that have ended.
+    retried: list[UnknownReceive] = field(default_factory=list)
     redrives: list[Redrive] = field(default_factory=list)
     cancels: list[Cancel] = field(default_factory=list)
     peeked: list[Peeked] = field(default_factory=list)

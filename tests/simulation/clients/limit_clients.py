@@ -56,6 +56,8 @@ class LimitClient(Client):
             if chance < 0.1:
                 scope = "group" if self.run.limits.group_of(message) and chance < 0.06 else "queue"
                 await self.settle("/queue/nack", {**delivery, "delay": 0.4, "hold": scope})
+            elif chance < 0.15:
+                await self.settle("/queue/nack", {**delivery, "delay": random.choice((0, 0.4)), "snooze": True})
             elif chance < 0.25:
                 await self.settle("/queue/nack", {**delivery, "delay": random.choice((0, 0.4, 1.5))})
             elif chance < 0.9:

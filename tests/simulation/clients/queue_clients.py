@@ -34,6 +34,7 @@ VISIBILITIES_S = (0.3, 0.8, 1.5, 3.0)
 WAITS_S = (0.0, 0.0, 0.0, 0.3, 1.0, 3.0)
 MAXIMA = (1, 1, 1, 2, 5, 20)
 DELAYS_S = (0.0,) * 8 + (0.2, 1.0)
+SNOOZES_S = (0.01, 0.3, 1.0)
 PRIORITIES = (0, 0, 0, 5, 9)
 TTLS_S = (None,) * 10 + (0.4, 2.0)
 MAX_DELIVERIES = (None, None, 2, 4)
@@ -195,8 +196,8 @@ class QueueClient(Client):
     def on_repeated(self, path: str, answer: dict[str, Any], again: dict[str, Any]) -> None:
         is_same = answer["ok"] == again["ok"]
         if path == "/queue/deq":
-            first = {each["receipt"]: each for each in _messages_of(answer)}
-            is_same = all(first.get(each["receipt"]) == each for each in _messages_of(again))
+            first = {each["receipt"]: each | {"age_s": 0} for each in _messages_of(answer)}
+            is_same = all(first.get(each["receipt"]) == each | {"age_s": 0} for each in _messages_of(again))
         elif is_same:
             # A replayed response reports the current number of dead letters, which may have changed.
             beside = ("replayed", "detail", "dead")
@@ -336,6 +337,8 @@ class QueueClient(Client):
                 asked.told_us,
             )
             taken.append(delivery)
+            if name and "age_s" in each and each.get("group", "") != self.record.sent[name].group:
+                self.run.fail(f"{self.name} was told the group {each.get('group')} for {self.record.sent[name]}")
             self.held[delivery.receipt] = delivery
             self.world.count("queue: delivered" if delivery.number == 1 else "queue: delivered again")
             if asked.unclear:
@@ -375,6 +378,8 @@ class QueueClient(Client):
             is_untold = True
         if is_untold:
             self.record.untold.append(UnknownReceive(kind, queue, asked.asked_us))
+        elif asked.unclear and kind == "deq":
+            self.record.retried.append(UnknownReceive(kind, queue, asked.asked_us))
 
     def _name_of(self, queue: str, msg_id: str, payload: Any) -> str:
         """Returns the name of a received message. If no producer sent it, fails the run and returns ""."""
@@ -405,6 +410,8 @@ class QueueClient(Client):
             await self.end("nack", delivery)
         elif chance < 0.42:
             await self.end("reject", delivery)
+        elif chance < 0.56:
+            await self._snooze(delivery)
         elif len(self.held) > 1 and random.random() < 0.6:
             await self.ack_all(list(self.held.values()))
         else:
@@ -428,6 +435,16 @@ class QueueClient(Client):
             self.world.count("queue: default backoff")
             delay_s = 2.0 ** (delivery.number - 2)
         self._ended(kind, delivery, asked, asked.told, delay_s=delay_s)
+
+    async def _snooze(self, delivery: Delivery) -> None:
+        """Snoozes a message, or holds its group. `limit_clients` also hold whole queues."""
+        del self.held[delivery.receipt]
+        holds = delivery.name and self.record.sent[delivery.name].group and self.random.random() < 0.7
+        body = {"msg_id": delivery.msg_id, "receipt": str(delivery.receipt), "delay": self.random.choice(SNOOZES_S)}
+        asked = await self.request("/queue/nack", body | ({"hold": "group"} if holds else {"snooze": True}))
+        if asked.told is not None and asked.told["ok"]:
+            self.world.count("queue: group held" if holds else "queue: snoozed")
+        self._ended("nack", delivery, asked, asked.told, delay_s=body["delay"], is_snooze=True)
 
     async def _extend(self, delivery: Delivery) -> None:
         visibility_s = self.random.choice(VISIBILITIES_S)

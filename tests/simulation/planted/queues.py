@@ -152,7 +152,7 @@ BUGS = (
     ),
     Bug(
         "expired_message_is_not_counted",
-        f"{_LIFE_CYCLE}:requeue",
+        f"{_LIFE_CYCLE}:_discard",
         "store.expire(",
         "store.drop(",
         group="queue",

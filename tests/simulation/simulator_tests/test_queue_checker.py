@@ -104,8 +104,13 @@ CANCELLED_AND_EXTENDED = (
     ("ended", "extend", 1, 3.5, 3.6, {"state": "cancelled", "visibility_s": 5.0}),
 )
 ONCE = {"enqueued": 1, "delivered": 1, "acknowledged": 1}
+SNOOZED = ("ended", "nack", 1, 5, 6, {"state": "delayed", "delay_s": 0.5, "is_snooze": True})
 
 BREAKS = [
+    # A snooze uses no attempt
+    ("used an attempt", GOT, SNOOZED, ("got", "a", 2, 7, 8, SECOND)),
+    ("made a dead letter", GOT, ("ended", "nack", 1, 5, 6, {"state": "dead", "is_snooze": True})),
+    ("does not rise", ("got", "a", 1, 3, 4, SECOND), SNOOZED, ("got", "a", 2, 7, 8)),
     # A redriven message is requeued at the end of its message group
     (
         "another one of its group was under way",
@@ -239,6 +244,9 @@ HOLDS = {
         GOT, ("ended", "nack", 1, 5, 6, {"state": "ready"}), ("put", "b", 3, 4, {"priority": 5}),
         ("got", "b", 2, 7, 8), ("got", "a", 3, 9, 10, SECOND),
     ],
+    "snoozed": [GOT, SNOOZED, ("got", "a", 2, 7, 8)],
+    "perhaps snoozed": [GOT, ("ended", "nack", 1, 5, None, {"is_snooze": True}), ("got", "a", 2, 7, 8)],
+    "snoozed, and then lost": [GOT, SNOOZED, ("untold", "deq", 6), ("got", "a", 3, 9, 10, SECOND)],
     "empty before it was put in": [("empty", 1.5, 4), ("got", "a", 2, 5, 6)],
     "empty while it was out": [("empty", 3, 6), ("got", "a", 2, 5, 6)],
     "empty, and it was delivered in between": [
