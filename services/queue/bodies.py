@@ -5,7 +5,7 @@ Requests give times in seconds. Commands use milliseconds, rounded up so that a 
 The conversion functions raise `ApiError` 400 for an invalid field and 413 for a value that is too large.
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from math import ceil
 from typing import Annotated, ClassVar, Literal
 
@@ -29,8 +29,11 @@ from .replicated.commands import (
     Nack,
     Purge,
     Reject,
+    Send,
+    messages_of,
     rows_of,
     until_started_of,
+    with_messages,
 )
 from .replicated.limits import (
     BATCH_MAX,
@@ -76,6 +79,9 @@ Hold = Annotated[
     Literal["group", "queue"] | None, Meta(description="stop the message's whole group or queue during the `delay`")
 ]
 Headers = Annotated[dict[str, Raw] | None, Meta(description="metadata that is delivered with the payload")]
+TraceHeaders = Annotated[
+    dict[str, Raw] | None, Meta(description="more `headers`, which may differ in a retry with the same key")
+]
 #: Null is invalid, so that a client's missing value does not select the whole queue.
 OnlyGroup = Annotated[Name | UnsetType, Meta(description="only this message group")]
 Consumer = Annotated[Name | None, Meta(description="consumer name, shown by peek; default: its address")]
@@ -95,6 +101,7 @@ class EnqBody(Struct, forbid_unknown_fields=True):
     dedup_id: DedupId = None
     dedup: Dedup = None
     headers: Headers = None
+    trace_headers: TraceHeaders = None
 
 
 class PushBody(Struct, forbid_unknown_fields=True):
@@ -110,6 +117,7 @@ class PushBody(Struct, forbid_unknown_fields=True):
     dedup_id: DedupId = None
     dedup: Dedup = None
     headers: Headers = None
+    trace_headers: TraceHeaders = None
 
 
 class EnqItem(Struct, forbid_unknown_fields=True):
@@ -129,6 +137,7 @@ class EnqItem(Struct, forbid_unknown_fields=True):
     dedup_id: DedupId = None
     dedup: Dedup = None
     headers: Headers = None
+    trace_headers: TraceHeaders = None
 
 
 NewMessage = EnqBody | PushBody | EnqItem
@@ -372,6 +381,19 @@ def _message_of(request: NewMessage, queue: str, payload: bytes, bounds: Bounds,
         headers = plain_payload(Raw(msgspec.json.encode(request.headers)), f"{path}headers", HEADERS_BYTES_MAX)
     fields = (queue, payload, request.priority, delay_ms, ttl_ms, group, dedup_id, until_done, headers)
     return Enqueue(*fields, until_started=request.dedup == "until_started")
+
+
+def with_trace_headers(command: Send, requests: Sequence[NewMessage]) -> Send:
+    """Adds the `trace_headers` of each message. The command without them identifies the request in a retry."""
+    if not any([each.trace_headers for each in requests]):
+        return command
+    messages = messages_of(command)
+    for index, request in enumerate(requests):
+        if request.trace_headers:
+            text = Raw(msgspec.json.encode(request.trace_headers | (request.headers or {})))
+            headers = plain_payload(text, "headers` with `trace_headers", HEADERS_BYTES_MAX)
+            messages[index] = msgspec.structs.replace(messages[index], headers=headers)
+    return with_messages(command, messages)
 
 
 def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:

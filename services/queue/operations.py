@@ -92,7 +92,9 @@ queue = Operations(GROUP)
 )
 async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotKept:
     """Enqueue a message with the payload `{"key", "value"}`."""
-    return done_of(await send(call, bodies.enqueue_of(body, _bounds(call)), (body.not_before,)), Enqueued)
+    asked = bodies.enqueue_of(body, _bounds(call))
+    command = bodies.with_trace_headers(asked, (body,)) if body.trace_headers else asked
+    return done_of(await send(call, command, (body.not_before,), asked), Enqueued)
 
 
 @queue.answers(
@@ -104,7 +106,9 @@ async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotK
 )
 async def push(call: Call[QueueMachine], body: bodies.PushBody) -> Enqueued | NotKept:
     """Enqueue a message. Its payload is delivered unchanged."""
-    return done_of(await send(call, bodies.enqueue_of(body, _bounds(call)), (body.not_before,)), Enqueued)
+    asked = bodies.enqueue_of(body, _bounds(call))
+    command = bodies.with_trace_headers(asked, (body,)) if body.trace_headers else asked
+    return done_of(await send(call, command, (body.not_before,), asked), Enqueued)
 
 
 @queue.answers(
@@ -119,8 +123,9 @@ async def enq_batch(call: Call[QueueMachine], body: bodies.EnqBatchBody) -> Enqu
 
     The batch is one log entry.
     """
-    command = bodies.enqueue_batch_of(body, _bounds(call))
-    return done_of(await send(call, command, [each.not_before for each in body.messages]), EnqueuedMany)
+    asked = bodies.enqueue_batch_of(body, _bounds(call))
+    command = bodies.with_trace_headers(asked, body.messages)
+    return done_of(await send(call, command, [each.not_before for each in body.messages], asked), EnqueuedMany)
 
 
 def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
@@ -247,10 +252,11 @@ async def ack(
     The messages in `then` are enqueued atomically with the acknowledgement.
     """
     if body.then is not None:
-        command = bodies.ack_then_of(body, _bounds(call))
-        sent = await send(call, command, [each.not_before for each in body.then])
+        asked = bodies.ack_then_of(body, _bounds(call))
+        command = bodies.with_trace_headers(asked, body.then)
+        sent = await send(call, command, [each.not_before for each in body.then], asked)
         answer = to_answer(sent, Acknowledged, NotCurrent)
-        update_unacked(call, command)
+        update_unacked(call, asked)
         return answer
     result = await _tracked(call, bodies.ack_of(body))
     if body.messages is not None:

@@ -18,7 +18,7 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replica import store_of
-from ..replicated.commands import Enqueue, ReachDate, Send, messages_of, rows_of
+from ..replicated.commands import ReachDate, Send, messages_of, with_messages
 from ..replicated.events import DATES_TOPIC
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SendResult
@@ -43,14 +43,7 @@ def dated_commands(command: Send, dates: Sequence[Moment | None], now_ms: int) -
             # later messages of the same message group could be delivered before it.
             if date_ms > now_ms:
                 proposed[index] = replace(proposed[index], delay_ms=0, date_ms=date_ms)
-    return _with_messages(command, proposed), _with_messages(command, asked)
-
-
-def _with_messages(command: Send, messages: list[Enqueue]) -> Send:
-    if isinstance(command, Enqueue):
-        return messages[0]
-    (rows, more), dates_ms = rows_of(messages), tuple(each.date_ms for each in messages)
-    return replace(command, messages=rows, more=more, dates_ms=dates_ms if any(dates_ms) else ())
+    return with_messages(command, proposed), with_messages(command, asked)
 
 
 def with_warning(result: SendResult, dates: Sequence[Moment | None], now_ms: int) -> SendResult:

@@ -9,6 +9,8 @@ from itertools import starmap
 from operator import attrgetter
 from typing import ClassVar
 
+from msgspec.structs import replace
+
 from mufakat_server.common.wire import Packed
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.subjects import numbered, public
@@ -233,6 +235,14 @@ def rows_of(messages: Sequence[Enqueue]) -> tuple[tuple[NewFields, ...], tuple[M
     """Returns the fields `messages` and `more` of a batch."""
     more = tuple(map(_more, messages))
     return tuple(map(_new_fields, messages)), () if more.count(_NO_MORE) == len(more) else more
+
+
+def with_messages(command: Send, messages: list[Enqueue]) -> Send:
+    """Returns the command with a changed result of `messages_of`. No `until_started` may have changed."""
+    if isinstance(command, Enqueue):
+        return messages[0]
+    (rows, more), dates_ms = rows_of(messages), tuple(each.date_ms for each in messages)
+    return replace(command, messages=rows, more=more, dates_ms=dates_ms if any(dates_ms) else ())
 
 
 def until_started_of(messages: Sequence[Enqueue]) -> tuple[bool, ...]:
