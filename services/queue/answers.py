@@ -159,12 +159,13 @@ class Rejected(Answer, kw_only=True):
 
 class Outcome(Struct):
     msg_id: str
-    state: Literal["cancelled", "in_flight", "not_found"]
+    state: Literal["cancelled", "in_flight", "dead", "not_found"]
 
 
 class Cancelled(Answer, kw_only=True):
-    """`results` is in request order. `in_flight`: a consumer has the message, and its next `extend` fails.
-    `not_found`: the message is done, is a dead letter, or never existed."""
+    """`results` is in request order. `cancelled`: the message was removed. `in_flight`: a consumer has the message,
+    its next `extend` fails, and no redelivery follows. `dead`: it is a dead letter, and stays. `not_found`: it is not
+    in the `queue`. Without `queue`, a dead letter is also `not_found`."""
 
     results: list[Outcome]
 

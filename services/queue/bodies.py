@@ -271,6 +271,8 @@ class RejectBody(Struct, forbid_unknown_fields=True):
 
 class CancelBody(Struct, forbid_unknown_fields=True):
     msg_ids: Annotated[list[MsgId], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000")]
+    #: Null is invalid, so that a client's missing value does not drop the condition.
+    queue: Annotated[Name | UnsetType, Meta(description="cancel only messages of this queue")] = UNSET
 
 
 InBackground = Annotated[bool, Meta(description="respond after the first step; `queue.sweeps` shows the progress")]
@@ -461,8 +463,9 @@ def reject_of(body: RejectBody) -> Reject:
     return Reject(message_id_of(body.msg_id), body.receipt, body.reason or "", body.hold or "", delay_ms)
 
 
-def cancel_of(body: CancelBody) -> Cancel:
-    return Cancel(tuple(map(message_id_of, body.msg_ids)))
+def cancel_of(body: CancelBody, name_bytes_max: int) -> Cancel:
+    queue = "" if body.queue is UNSET else check_name(body.queue, "queue", name_bytes_max, is_new=False)
+    return Cancel(tuple(map(message_id_of, body.msg_ids)), queue)
 
 
 def message_id_of(text: str) -> int:

@@ -335,16 +335,19 @@ async def _tracked(call: Call[QueueMachine], command: DeliveryCommand, asked: Co
 @queue.answers(
     "queue.cancel",
     post("/queue/cancel"),
-    names=messages_in(lambda body: body.msg_ids),
+    names=messages_in(lambda body: body.msg_ids, queues=lambda body: () if body.queue is UNSET else (body.queue,)),
     refuses=WRITE,
     example={"msg_ids": ["17"]},
 )
 async def cancel(call: Call[QueueMachine], body: bodies.CancelBody) -> Cancelled | NotKept:
     """Cancel messages that are ready, delayed or in flight.
 
-    A message in flight stays with its consumer, but is not redelivered.
+    A message in flight stays with its consumer, but is not redelivered. With `queue`, the messages of other queues
+    stay untouched.
     """
-    answer = done_of(await call.replicate(bodies.cancel_of(body)), Cancelled)
+    command = bodies.cancel_of(body, call.context.settings.name_bytes_max)
+    await _check_supported(call, since(command))
+    answer = done_of(await call.replicate(command), Cancelled)
     if isinstance(answer, Cancelled):
         for outcome, sent_id in zip(answer.results, body.msg_ids, strict=True):
             # Report each id as the client sent it. In the command, a malformed id was replaced by 0.

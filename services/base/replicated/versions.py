@@ -169,7 +169,7 @@ STORED_VERSION_SINCE = 21
 #: Queue: a new move finds all message groups that a limit, pause or hold stops. Before, it finds only the oldest.
 WAITING_GROUPS_SINCE = 21
 
-# Version 22. Queue: `Nack.snooze`.
+# Version 22. Queue: `Nack.snooze`, `Cancel.queue`.
 #: Queue: a delivery reports its message group, the age of its message, and whether it is the last attempt.
 DELIVERY_FACTS_SINCE = 22
 

@@ -320,7 +320,10 @@ class Cancel(Command[CancelResult], frozen=True):
     OP = "cancel"
     DESCRIPTION = Description("queue.cancel", "msg_ids", numbered("message"))
     SINCE = 7
+    FIELDS_SINCE: ClassVar = {"queue": 22}
     msg_ids: tuple[int, ...]
+    #: If not empty, a message of another queue is "not_found", and a dead letter of this queue is "dead".
+    queue: str = ""
 
 
 class Configure(Command[CommandResult], frozen=True):

@@ -486,15 +486,13 @@ class QueueMachine:
 
     def _cancel(self, context: ApplyContext, command: commands.Cancel) -> CancelResult:
         context.spend(len(command.msg_ids))
-        return {
-            "ok": True,
-            "results": [{"msg_id": str(each), "state": self._cancel_one(each)} for each in command.msg_ids],
-        }
+        states = [(each, self._cancel_one(each, command.queue)) for each in command.msg_ids]
+        return {"ok": True, "results": [{"msg_id": str(each), "state": state} for each, state in states]}
 
-    def _cancel_one(self, message_id: int) -> CancelledState:
-        """Cancels one message and returns the `state` for the response."""
+    def _cancel_one(self, message_id: int, name: str) -> CancelledState:
+        """Cancels one message and returns the `state` for the response. For `name`, see `Cancel.queue`."""
         message = self.store.messages.get(message_id)
-        if message is None or message.state == DEAD or self.store.is_leftover(message_id, message):
+        if message is None or name not in ("", message.queue) or self.store.is_leftover(message_id, message):
             return "not_found"
         queue = self.store.queues[message.queue]
         if message.state == IN_FLIGHT:
@@ -503,5 +501,7 @@ class QueueMachine:
         if self.store.is_expired(queue, message):
             # The message has expired and only waits for its removal.
             return "not_found"
+        if message.state == DEAD:
+            return "dead" if name else "not_found"
         life_cycle.cancel(self.store, queue, message_id, message)
         return "cancelled"

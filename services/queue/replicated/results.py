@@ -16,7 +16,7 @@ from mufakat_server.services.base.replicated.command import CommandResult
 Limit = Literal["max_messages", "max_bytes"]
 #: The state of a message after a delivery has ended without an ack. The last two mean that it was removed.
 RequeuedState = Literal["ready", "delayed", "dead", "expired", "cancelled"]
-CancelledState = Literal["cancelled", "in_flight", "not_found"]
+CancelledState = Literal["cancelled", "in_flight", "dead", "not_found"]
 
 
 class ErrorResult(TypedDict, closed=True):

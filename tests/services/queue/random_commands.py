@@ -56,7 +56,7 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
         delay_ms, unseen = rng.choice((0, 0, 700, 3000)), rng.random() < 0.2
         return commands.Nack(message_id, named, delay_ms, unseen, rng.choice(REASONS), backs_off=rng.random() < 0.5)
     if kind < 0.92:
-        return commands.Cancel((message_id, rng.randint(0, next_id + 1)))
+        return commands.Cancel((message_id, rng.randint(0, next_id + 1)), queue if next_id % 2 else "")
     if kind < 0.93:
         return commands.ChangeDelay(queue, rng.choice(DELAYS_MS), rng.choice((0, *DELAYS_MS)))
     if kind < 0.95:

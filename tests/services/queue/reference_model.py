@@ -308,11 +308,13 @@ class ReferenceQueues:
         return {"ok": True}
 
     def on_cancel(self, now_ms: int, command: commands.Cancel) -> dict[str, Any]:
-        results = [{"msg_id": str(id), "state": self._cancel(now_ms, id)} for id in command.msg_ids]
+        results = [{"msg_id": str(id), "state": self._cancel(now_ms, id, command.queue)} for id in command.msg_ids]
         return {"ok": True, "results": results}
 
-    def _cancel(self, now_ms: int, message_id: int) -> str:
-        for message in self.messages:
+    def _cancel(self, now_ms: int, message_id: int, queue: str) -> str:
+        for message in [each for each in self.messages if queue in ("", each["queue"])]:
+            if message["id"] == message_id and message["state"] == "dead" and queue:
+                return "not_found" if self._is_expired(now_ms, message) else "dead"
             if message["id"] == message_id and message["state"] == "in_flight":
                 message["cancelled"] = True
                 return "in_flight"

@@ -496,16 +496,22 @@ class QueueClient(Client):
 
     async def _cancel(self, msg_id: str) -> None:
         """Cancels a message, which may belong to any producer or consumer."""
+        body: dict[str, Any] = {"msg_ids": [msg_id]}
+        queues = [each.queue for each in self.record.sent.values() if each.msg_id == msg_id]
+        if queues and self.random.random() < 0.5:
+            # The checker does not learn of this request, so it reports any effect.
+            await self.request("/queue/cancel", body | {"queue": "another"})
+            body["queue"] = queues[0]
         # Record the request first, because the consumer may learn of the cancellation before this client does.
         cancel = Cancel(msg_id, self.now_us)
         self.record.cancels.append(cancel)
-        asked = await self.request("/queue/cancel", {"msg_ids": [cancel.msg_id]})
+        asked = await self.request("/queue/cancel", body)
         if asked.not_done:
             self.record.cancels.remove(cancel)
         elif asked.told is not None:
             (result,) = asked.told["results"]
-            cancel.told_us, cancel.state = asked.told_us, result["state"]
-            self.world.count(f"queue: cancel {cancel.state}")
+            cancel.told_us, cancel.state = asked.told_us, result["state"].replace("dead", "not_found")
+            self.world.count(f"queue: cancel {result['state']}")
 
     # Queue administration
 
