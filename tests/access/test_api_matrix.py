@@ -83,7 +83,7 @@ REQUESTS = {
     "queue.nack": ("client", DELIVERY),
     "queue.extend": ("client", DELIVERY),
     "queue.reject": ("client", DELIVERY),
-    "queue.cancel": ("client", {"msg_ids": ["#message"]}),
+    "queue.cancel": ("client", {"msg_ids": ["#message"]}, {"msg_ids": ["#message"], "queue": "@q"}),
     "queue.config": ("client", {"queue": "@configured", "dead_letter_queue": "@dead"}),
     "queue.redrive": ("admin", {"queue": "@q"}),
     "queue.purge": ("admin", {"queue": "@q"}),
