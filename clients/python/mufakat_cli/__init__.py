@@ -29,6 +29,7 @@ COMMANDS = {
     "lock": "Acquire, release and inspect locks.",
     "queue": "Send and receive messages, and manage queues.",
     "cache": "Read and write values, and watch them.",
+    "worker": "Run the workers of a Python module.",
     "status": "Show the state and the role of every node.",
     "watch": "Show the nodes and their elections, live.",
     "top": "Show how busy the cluster is, live.",
