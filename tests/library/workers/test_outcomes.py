@@ -1,21 +1,22 @@
-"""Tests `Reject`, `Snooze`, `Hold` and `timeout`, and what a message tells its job."""
+"""Tests `Reject`, `Snooze`, `Hold` and `timeout`, and what a message tells its job. `test_mixed_jobs` adds faults."""
 
 import asyncio
 import pickle
 import sys
+import threading
 import time
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from datetime import UTC, datetime
 from types import ModuleType
 
 import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import Backoff, Hold, Reject, Snooze
-from mufakat.middleware import Middleware
+from mufakat import Backoff, Hold, Middleware, Reject, Snooze
 from mufakat.outcomes import outcome_of
-from tests.helpers import code_blocks, eventually
+from tests.helpers import WITHIN_SECONDS, code_blocks, eventually
 from tests.library.queue_tools import has_stats, simulated, working
 from tests.library.scripted import concurrently, given, scripted
 
@@ -84,6 +85,37 @@ async def test_other_errors_beside_a_hold_are_logged(caplog):
         assert "queue" == (await node.wait_asked("queue.nack")).body["hold"]
 
     assert "OSError: disk full" in caplog.text
+
+
+def test_block_of_the_sync_client_snoozes_and_rejects(node, key):
+    with mufakat.sync.connect(node) as client:
+        queue, before = client.queue(key, retry=ONCE), datetime.now(UTC)
+        queue.send(1, group="acme")
+        for error in (Snooze(0), Hold(0.01, "group"), Reject("gone")):
+            with pytest.raises(type(error)), queue.take(wait=WITHIN_SECONDS) as message:
+                assert (1, "acme", True) == (message.delivery, message.group, message.is_last_attempt)
+                assert abs((message.sent_at - before).total_seconds()) < WITHIN_SECONDS
+                raise error
+
+        assert ["gone"] == [each.reason for each in queue.dead.list()]
+
+
+@pytest.mark.long
+@simulated
+async def test_message_that_always_holds_lets_the_others_pass(cluster, mk):
+    queue, done = mk.queue("q"), []
+    await queue.send_many(range(4))
+
+    @queue.worker(concurrency=1, retry=ONCE)
+    async def work(number: int) -> None:
+        if number == 0:
+            raise Hold(1, "queue")
+        done.append(number)
+
+    async with concurrently(mk.run()):
+        await asyncio.sleep(10)
+
+    assert [1, 2, 3] == done and await has_stats(queue, dead=0)
 
 
 # Time limits
@@ -246,6 +278,50 @@ async def test_middleware_sees_how_a_job_has_settled_its_own_message(settle, exp
 
         assert [(expected, type(None))] == recording.outcomes
         assert 1 == sum(len(node.of(f"queue.{each}")) for each in ("ack", "nack", "reject"))
+
+
+@pytest.mark.parametrize("kind", ["async", "thread"])
+async def test_worker_of_the_sync_client_has_all_outcomes(kind, node, key, caplog):
+    """The thread waits for the log of its timeout, and then fails by itself."""
+    recording, spans, stop = Recording(), [], threading.Event()
+    errors = [Snooze(0), Hold(0.01, "queue"), None, Reject("gone")]
+
+    def next_error():
+        spans.append((SPAN.get(), mufakat.current_message().delivery))
+        if len(errors) == 1:
+            stop.set()
+        if error := errors.pop(0):
+            raise error
+
+    async def in_task(_):
+        next_error()
+        await asyncio.sleep(3_600)
+
+    def in_thread(_):
+        next_error()
+        assert is_logged.wait(WITHIN_SECONDS)
+        raise TimeoutError
+
+    def run():
+        with mufakat.sync.connect(node, middleware=[recording]) as client:
+            queue = client.queue(key, retry=Backoff(first=0.01, max_attempts=2))
+            queue.worker(timeout=0.05)(in_task if kind == "async" else in_thread)
+            queue.send(7)
+            client.run(stop=stop)
+            return [each.reason for each in queue.dead.list()]
+
+    is_logged = threading.Event()
+    running = asyncio.create_task(asyncio.to_thread(run))
+    try:
+        await eventually(lambda: "in in_thread" in caplog.text or "in in_task" in caplog.text)
+        is_logged.set()
+        await eventually(running.done)
+    finally:
+        stop.set()
+
+    assert ["gone"] == await running
+    assert [("span of 7", delivery) for delivery in (1, 1, 1, 2)] == spans
+    assert [("snoozed", Snooze), ("held", Hold), ("failed", TimeoutError), ("rejected", Reject)] == recording.outcomes
 
 
 @pytest.mark.long
