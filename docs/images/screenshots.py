@@ -69,6 +69,7 @@ def _overwrite_entry(page: Page, site: Cluster) -> None:
     for key in "ABCDE":
         acquire(key)
     page.get_by_role("button", name="Isolate the leader during a write").click()
+    page.get_by_role("dialog").get_by_role("button", name="Isolate").click()
     page.get_by_text("must discard its own").wait_for()
     page.get_by_text("Outcome unknown").wait_for()
     for key in "FG":

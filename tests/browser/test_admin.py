@@ -39,7 +39,9 @@ def test_nodes_show_their_release_and_when_their_certificates_expire(page):
     expect(row_of(page, "cache3")).to_contain_text(VERSION)
     expect(row_of(page, "cache3")).to_contain_text("no TLS")
     day = (datetime.now().astimezone() + timedelta(days=3.5)).date()
-    expect(row_of(page, "queue2")).to_contain_text(re.compile(rf"clients: {day} \S+ UTC\S* in 3 d 12 h\s*peers: .* expired"))
+    expect(row_of(page, "queue2")).to_contain_text(
+        re.compile(rf"clients: {day} \S+ UTC\S* in 3 d 12 h\s*peers: .* expired")
+    )
     check_on_all_screens(page)
 
 

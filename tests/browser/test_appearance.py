@@ -15,8 +15,8 @@ VIEWS = (
 SLOW_MS = 250.0
 #: JavaScript that counts the pixels of a chart that have the colour of its last series.
 COLOURED = """canvas => {
-    const legend = canvas.closest(".chart").querySelector(".u-series:last-child .u-marker");
-    const colour = getComputedStyle(legend).borderTopColor.match(/[0-9]+/g).map(Number);
+    const legend = canvas.closest(".chart").querySelector(".u-series:last-child .u-marker path");
+    const colour = getComputedStyle(legend).stroke.match(/[0-9]+/g).map(Number);
     const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
     let count = 0;
     for (let at = 0; at < data.length; at += 4) count += colour.every((part, index) => data[at + index] === part);

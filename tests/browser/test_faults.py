@@ -36,7 +36,14 @@ def button(page: Page, name: str) -> Locator:
 
 def act(page: Page, name: str) -> str:
     """Clicks a button of the log view, and returns the outcome."""
-    button(page, name).click()
+    return outcome_of(page, button(page, name))
+
+
+def outcome_of(page: Page, clicked: Locator) -> str:
+    asks = clicked.get_attribute("aria-haspopup")
+    clicked.click()
+    if asks:
+        page.get_by_role("dialog").locator("[type=submit]").click()
     return page.locator(".controls").locator(".done, .caution, .problem").inner_text()
 
 
@@ -87,8 +94,7 @@ def test_leadership_moves_to_the_chosen_node(page, site):
     def transfer() -> bool:
         follower = min({"node1", "node2", "node3"} - {site.leader("lock")})
         page.get_by_role("combobox", name="Node").select_option(follower)
-        page.get_by_role("button", name=re.compile("^Make it the leader|^Transfer leadership")).click()
-        outcome = page.locator(".controls").locator(".done, .problem").inner_text()
+        outcome = outcome_of(page, page.get_by_role("button", name=re.compile("^Make it the|^Transfer leadership")))
         return outcome.startswith(f"{follower} took over from node") and follower == site.leader("lock")
 
     page.goto("/#/log?group=lock")

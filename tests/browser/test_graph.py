@@ -60,3 +60,29 @@ def test_large_graph_has_no_clipped_or_overlapping_box(page, site, name, locks, 
         assert all(above["bottom"] < below["top"] for above, below in combinations(places, 2))
         assert places[-1]["bottom"] <= frame["bottom"]
         assert len(set(boxes.locator("text").all_text_contents())) == len(places)
+
+
+@pytest.mark.nightly
+def test_lock_is_found_by_a_part_of_its_name(page, site):
+    open_chain(page, site, "searched", 2)
+
+    page.get_by_role("searchbox", name="Around the lock").fill("arched:1")
+
+    expect(page.get_by_text("whose name contains arched:1")).to_be_visible()
+    expect(page.get_by_role("link", name="lock report:searched:1")).to_be_visible()
+    expect(page.get_by_role("link", name="lock report:searched:0")).to_be_hidden()
+
+
+@pytest.mark.nightly
+def test_lock_that_only_a_waiter_blocks_is_not_shown_as_free(page, site):
+    ask(site.port("node1"), "/lock/acquire", {"key": "pair:taken", "client_id": "holder", "ttl": 60})
+    page.goto("/#/locks?contains=pair:&key=pair:blocked")
+    details = page.locator(".details")
+    expect(details).to_contain_text("free")
+
+    both = {"locks": [{"key": "pair:taken"}, {"key": "pair:blocked"}], "client_id": "needs-both", "wait": 60}
+    page.evaluate(WAIT.replace("lock.acquire", "lock.acquire_many"), [both])
+
+    expect(details).to_contain_text("not held, but blocked by 1 waiter")
+    expect(details.get_by_role("group", name="Waiters")).to_contain_text("needs-both")
+    expect(page.get_by_role("row", name="pair:blocked")).to_contain_text("nobody, but waiters block it")

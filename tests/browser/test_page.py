@@ -83,7 +83,6 @@ def test_destructive_operation_needs_confirmation(page, site):
     page.goto("/#/try?operation=queue.purge")
     page.get_by_role("textbox", name="queue").fill("precious")
     page.get_by_role("textbox", name="queue").press("Enter")
-    page.get_by_role("button", name="Send", exact=True).click()
     expect(page.get_by_role("dialog")).to_contain_text('"queue": "precious"')
     assert ask(site.port("queue1"), "/queue/stats?queue=precious")[1]["ready"] > 0
 
@@ -99,10 +98,11 @@ def test_edit_is_rejected_if_the_value_has_changed_in_the_meantime(page, site):
     page.get_by_role("textbox", name="Value, as JSON").fill('"mine"')
 
     ask(site.port("cache2"), "/cache/put", {"key": "user:2", "val": "theirs"})
-    expect(page.get_by_text("Another client has changed the value")).to_be_visible()
     page.get_by_role("button", name=re.compile("Write if")).click()
 
-    expect(page.get_by_text("Nothing was written.")).to_be_visible()
+    expect(page.get_by_role("alert")).to_contain_text(
+        re.compile("Another client has changed .* Nothing was written.")
+    )
     page.get_by_role("button", name="Cancel").click()
     expect(page.locator("pre")).to_have_text('"theirs"')
 

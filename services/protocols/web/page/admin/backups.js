@@ -6,8 +6,9 @@
 import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
 import { TITLES } from "../connection/site.js";
 import { Lost } from "../connection/stream.js";
-import { Done, Problem, useAnswers } from "../shared/components.js";
+import { Problem, useAnswers } from "../shared/components.js";
 import { bytes, dateAndTime, duration } from "../shared/format.js";
+import { Status, useScope } from "../shared/scope.js";
 
 /** The download fails if no part arrives for this long, because a frozen node does not close its stream. */
 const SILENCE_MS_MAX = 15_000;
@@ -19,10 +20,10 @@ const SAVE_MS_MAX = 600_000;
  * undefined if the node has not responded.
  */
 export function useBackups(site) {
-  const { answers, problems, again } = useAnswers(site, [...site.nodes.values()], "node.backups", {});
+  const { answers, problems } = useAnswers(site, [...site.nodes.values()], "node.backups", {});
   const of = ({ id }) => answers[id] && Object.entries(answers[id].groups).filter(([, last]) => last).map(
     ([group, last]) => ({ node: id, group, at: last.taken_at * 1000, ago: last.age_s }));
-  return { of, again, problem: Object.values(problems).find(({ status }) => status === 403) };
+  return { of, problem: Object.values(problems).find(({ status }) => status === 403) };
 }
 
 export function Ago({ at, ago }) {
@@ -31,20 +32,16 @@ export function Ago({ at, ago }) {
 
 export function Backups({ site }) {
   const backups = useBackups(site);
-  const [told, setTold] = useState({});
-  const tell = (result) => {
-    setTold(result);
-    backups.again();
-  };
+  const scope = useScope();
   return html`<section class="card" aria-label="Backups">
-    <${Problem} error=${told.problem ?? backups.problem} />
-    <${Done} text=${told.done} />
+    <${Problem} error=${backups.problem} />
+    <${Status} scope=${scope} />
     <table class="stacked">
       <thead><tr><th scope="col">Service</th><th scope="col">Last complete backup</th><td></td></tr></thead>
       <tbody>${site.groups.map((group) => html`<tr key=${group}>
         <th scope="row">${TITLES[group]}</th>
         <td class="wide" data-name="Last complete backup"><${Last} nodes=${site.of(group)} group=${group} backups=${backups} /></td>
-        <td class="action wide">${site.may("cluster") ? html`<${Download} site=${site} group=${group} tell=${tell} />` : null}</td>
+        <td class="action wide">${site.may("cluster") ? html`<${Download} site=${site} group=${group} scope=${scope} />` : null}</td>
       </tr>`)}</tbody>
     </table>
     <p class="note">A backup has every write that was acknowledged before it began. The node keeps serving meanwhile. The
@@ -61,19 +58,20 @@ function Last({ nodes, group, backups }) {
     ${unknown.length ? html`<div class="quiet">Backups from ${unknown.join(", ")} are unknown.</div>` : null}`;
 }
 
-function Download({ site, group, tell }) {
+function Download({ site, group, scope }) {
   const [received, setReceived] = useState(null);
   const download = async () => {
-    tell({});
+    const tell = scope.begin(null);
     setReceived(0);
     try {
       const file = await site.atAnyNode(group, (node) => receive(site, node, group, setReceived));
       save(file);
-      tell({ done: `The backup ${file.name} (${bytes(file.size)}) is complete. Restore it with \`mufakat restore\`.` });
+      tell({ text: `The backup ${file.name} (${bytes(file.size)}) is complete. Restore it with \`mufakat restore\`.` });
     } catch (error) {
       tell({ problem: error });
     }
     setReceived(null);
+    site.refresh();
   };
   return html`<button disabled=${received !== null} onClick=${download}>${
     received === null ? "Download a backup" : `Receiving: ${bytes(received)}`}</button>`;

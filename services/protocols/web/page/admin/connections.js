@@ -1,10 +1,12 @@
 // Lists the client connections of all nodes, busiest first, and closes one.
 
-import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
-import { Done, Missing, Question, Search, useAnswers } from "../shared/components.js";
+import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { Action } from "../shared/action.js";
+import { Missing, Search, useAnswers } from "../shared/components.js";
 import { count, duration, plural, rate } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { change, withoutEmpty } from "../shared/route.js";
+import { Status, useScope } from "../shared/scope.js";
 
 const ROWS_MAX = 50;
 /** More rows are requested than shown, because those of web pages are hidden afterwards. */
@@ -15,19 +17,12 @@ export function Connections({ site, asked }) {
   const all = [...site.nodes.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
   const nodes = all.filter(({ id }) => !asked.node || id === asked.node);
   const body = withoutEmpty({ contains: asked.text, limit: FETCHED_MAX });
-  const { answers, problems, again } = useAnswers(site, nodes, "admin.connections", body, AGAIN_MS);
-  const [told, setTold] = useState(null);
-  // The chosen connection is kept here, because its row can leave the table while the dialog is open.
-  const [chosen, setChosen] = useState(null);
+  const { answers, problems } = useAnswers(site, nodes, "admin.connections", body, AGAIN_MS);
+  const scope = useScope([asked.text, asked.node, asked.pages]);
   const fetched = Object.entries(answers).flatMap(([node, { connections }]) => connections.map((each) => ({ ...each, node })));
   const listed = asked.pages ? fetched : fetched.filter((each) => !isOfPage(each));
   const total = Object.values(answers).reduce((sum, each) => sum + each.count, 0) - (fetched.length - listed.length);
   const busiest = listed.sort((a, b) => b.requests_per_s - a.requests_per_s).slice(0, ROWS_MAX);
-  const close = async ({ node, id, address }) => {
-    const { ok } = await site.ask("admin.close_connection", { id }, { node });
-    setTold(`The connection from ${address} ${ok ? "is closed" : "was already closed"}.`);
-    again();
-  };
   return html`<section class="card" aria-label="Client connections">
     <div class="title">
       <${Search} label="Client, protocol or user contains" value=${asked.text} onChange=${(text) => change({ text }, { replace: true })} />
@@ -40,16 +35,24 @@ export function Connections({ site, asked }) {
       ${Object.keys(answers).length ? html`<p>${plural(total, "connection")}</p>` : null}
     </div>
     <${Missing} what="connections" nodes=${nodes} problems=${problems} />
-    <${Done} text=${told} />
-    ${busiest.length ? html`<${Table} connections=${busiest} onClose=${setChosen} />` : null}
+    <${Status} scope=${scope} />
+    ${busiest.length ? html`<${Table} connections=${busiest} scope=${scope} />` : null}
     <p class="note">${total > ROWS_MAX ? `The busiest ${ROWS_MAX} are shown. ` : ""}The rate counts requests, not messages.${
       " Short-lived connections do not appear."}</p>
-    ${chosen ? html`<${Question} title="Close this connection?" yes="Close connection" onYes=${() => close(chosen)} onClose=${() => setChosen(null)}>
-      <p>${chosen.node} closes the ${chosen.protocol} connection from <strong>${chosen.address}</strong>${
-        chosen.name ? html` (<${Client} name=${chosen.name} />)` : null}${
-        chosen.user ? html` of the user <strong>${chosen.user}</strong>` : null}.</p>
-      <p>As in a network failure, its waiting requests are cancelled. Most clients reconnect.</p><//>` : null}
   </section>`;
+}
+
+function closing({ node, id, protocol, address, name, user }) {
+  return {
+    title: "Close this connection?",
+    yes: "Close connection",
+    says: html`<p>${node} closes the ${protocol} connection from <strong>${address}</strong>${
+        name ? html` (<${Client} name=${name} />)` : null}${user ? html` of the user <strong>${user}</strong>` : null}.</p>
+      <p>As in a network failure, its waiting requests are cancelled. Most clients reconnect.</p>`,
+    requests: [{ operation: "admin.close_connection", body: { id }, node }],
+    refusals: { no_such_connection: `The connection from ${address} was already closed.` },
+    run: (send) => send().then(() => `The connection from ${address} is closed.`),
+  };
 }
 
 /** A page has streams to its own node, which relays them to the other nodes. */
@@ -66,7 +69,7 @@ function Client({ name }) {
   return isBrowser(name) ? html`<span title=${name}>web browser</span>` : html`<${Name} of=${name} />`;
 }
 
-function Table({ connections, onClose }) {
+function Table({ connections, scope }) {
   return html`<table class="connections stacked">
     <thead><tr>${["Client", "Node", "Protocol", "User"].map((name) => html`<th scope="col">${name}</th>`)}
       ${["Age", "Requests", "Rate"].map((name) => html`<th scope="col" class="number">${name}</th>`)}<td></td></tr></thead>
@@ -78,7 +81,7 @@ function Table({ connections, onClose }) {
       <td class="number" data-name="Age">${duration(each.age_s)}</td>
       <td class="number" data-name="Requests">${count(each.requests)}</td>
       <td class="number" data-name="Rate">${rate(each.requests_per_s)}</td>
-      <td class="action"><button class="danger" onClick=${() => onClose(each)}>Close</button></td>
+      <td class="action"><${Action} id="close-connection" name="Close" isDangerous scope=${scope} plan=${() => closing(each)} /></td>
     </tr>`)}</tbody>
   </table>`;
 }

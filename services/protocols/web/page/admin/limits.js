@@ -1,10 +1,12 @@
 // Shows the limits of each group and their usage, and changes a limit or the cache's eviction policy.
 
-import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
+import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { HIGH_PERCENT, limitsOf, percentOf } from "../cluster/limit_usage.js";
 import { TITLES } from "../connection/site.js";
-import { AskFirst, Done, Problem, Said, useAnswer } from "../shared/components.js";
+import { Action } from "../shared/action.js";
+import { Problem, Said, useAnswer } from "../shared/components.js";
 import { bytes, count } from "../shared/format.js";
+import { Status, useScope } from "../shared/scope.js";
 
 const UNITS = { GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, B: 1 };
 
@@ -29,18 +31,13 @@ export function Limits({ site }) {
 }
 
 function Group({ site, group }) {
-  const { answer, problem, again } = useAnswer(site, "admin.limits", { group }, { group });
-  const [told, setTold] = useState(null);
-  const set = async (name, value) => {
-    const { limits } = await site.ask("admin.set_limits", { group, limits: { [name]: value } }, { group });
-    setTold(`The limit \`${name}\` is now ${formatOf(name)(limits[name])}.`);
-    again();
-  };
+  const { answer, problem } = useAnswer(site, "admin.limits", { group }, { group });
+  const scope = useScope(group);
   return html`<section class="card" aria-labelledby="limits-${group}">
     <div class="title"><h2 id="limits-${group}">${TITLES[group]}</h2></div>
     <${Problem} error=${problem} />
-    <${Done} text=${told} />
-    ${answer && group === "cache" ? html`<${Eviction} site=${site} onSet=${again} />` : null}
+    <${Status} scope=${scope} />
+    ${answer && group === "cache" ? html`<${Eviction} site=${site} scope=${scope} />` : null}
     ${answer ? html`<table class="limits stacked">
       <thead><tr><th scope="col">Name</th><th scope="col">Used</th><th scope="col" class="number">Limit</th>
         <th scope="col" class="number">Default</th><td></td></tr></thead>
@@ -49,31 +46,27 @@ function Group({ site, group }) {
         <td class="wide" data-name="Used"><${Usage} limit=${limit} say=${formatOf(name)} /></td>
         <td class="number" data-name="Limit">${formatOf(name)(limit.value)}</td>
         <td class="number quiet" data-name="Default">${formatOf(name)(limit.default)}</td>
-        <td class="action">${"default" in limit ? html`<${Change} group=${group} name=${name} limit=${limit} onSet=${set} />`
+        <td class="action">${"default" in limit ? html`<${Change} group=${group} name=${name} limit=${limit} scope=${scope} />`
           : html`<span class="quiet">fixed</span>`}</td>
       </tr>`)}</tbody>
     </table>` : null}
   </section>`;
 }
 
-function Eviction({ site, onSet }) {
-  const { answer, again } = useAnswer(site, "cache.eviction", {}, { group: "cache", isOptional: true });
-  const [chosen, setChosen] = useState(null);
+function Eviction({ site, scope }) {
+  const { answer } = useAnswer(site, "cache.eviction", {}, { group: "cache", isOptional: true });
   if (!answer) return null;
-  const policy = chosen ?? answer.policy;
-  const save = async () => {
-    await site.ask("cache.set_eviction", { policy }, { group: "cache" });
-    again();
-    onSet();
-  };
+  const plan = ({ policy }, bind) => ({
+    title: "Change the eviction policy?",
+    says: html`<div class="fields"><label><span>Policy</span>
+        <select ...${bind("policy")}>${Object.keys(POLICIES).map((each) => html`<option value=${each}>${each}</option>`)}</select></label></div>
+      <p>${POLICIES[policy]} This applies to all databases and clients at once.</p>`,
+    requests: [{ operation: "cache.set_eviction", body: { policy } }],
+    run: (send) => send().then(() => `The eviction policy is now \`${policy}\`.`),
+  });
   return html`<div class="title">
     <p>Eviction policy: <code>${answer.policy}</code>. ${POLICIES[answer.policy]}</p>
-    <${AskFirst} name="Change policy" title="Change the eviction policy?" onYes=${save} onClose=${() => setChosen(null)}>
-      <div class="fields"><label><span>Policy</span>
-        <select value=${policy} onChange=${(event) => setChosen(event.target.value)}>
-          ${Object.keys(POLICIES).map((each) => html`<option value=${each}>${each}</option>`)}</select></label></div>
-      <p>${POLICIES[policy]} This applies to all databases and clients at once.</p>
-    <//>
+    <${Action} id="eviction-policy" name="Change policy" scope=${scope} form=${{ policy: answer.policy }} plan=${plan} />
   </div>`;
 }
 
@@ -89,31 +82,31 @@ function Usage({ limit: { used, value }, say }) {
       <rect width=${Math.min(percent, 100)} height="1" /></svg>`;
 }
 
-function Change({ group, name, limit, onSet }) {
+function Change({ group, name, limit, scope }) {
   const say = formatOf(name);
-  const [typed, setTyped] = useState({});
   const exact = say === bytes ? Object.keys(UNITS).find((each) => limit.value % UNITS[each] === 0) : "B";
-  const { text = String(limit.value / UNITS[exact]), unit = exact } = typed;
-  const value = text === "" ? limit.default : Math.round(Number(text) * UNITS[unit]);
   const range = `from ${say(limit.least)} to ${say(limit.most)}`;
-  const save = async () => {
-    if (!(value >= limit.least && value <= limit.most)) throw new Error(`The limit must be ${range}.`);
-    await onSet(name, text === "" ? null : value);
+  const plan = ({ text, unit }, bind) => {
+    const value = text === "" ? limit.default : Math.round(Number(text) * UNITS[unit]);
+    return {
+      title: `Change ${name} of ${TITLES[group]}?`,
+      yes: "Change limit",
+      says: html`<p><${Said} text=${limit.what} /></p>
+        <div class="fields">
+          <label><span>New limit</span>
+            <input type="number" min="0" step=${say === bytes ? "any" : 1} ...${bind("text")} />
+            <span class="quiet">Allowed ${range}. Leave it empty for the default.</span></label>
+          ${say === bytes ? html`<label><span>Unit</span>
+            <select ...${bind("unit")}>${Object.keys(UNITS).map((each) => html`<option value=${each}>${each}</option>`)}</select></label>` : null}
+        </div>
+        <p>Applies to the whole group at once: ${say(limit.value)} → <strong>${say(value)}</strong>.</p>
+        ${limit.used > value ? html`<p class="caution">The current usage, ${say(limit.used)}, is above this limit. ${
+          ABOVE_LIMIT[limit.when_full]}</p>` : null}`,
+      obstacle: value >= limit.least && value <= limit.most ? null : `The limit must be ${range}.`,
+      requests: [{ operation: "admin.set_limits", body: { group, limits: { [name]: text === "" ? null : value } }, group }],
+      run: async (send) => `The limit \`${name}\` is now ${say((await send()).limits[name])}.`,
+    };
   };
-  return html`<${AskFirst} name="Change" title="Change ${name} of ${TITLES[group]}?" yes="Change limit" onYes=${save}
-      onClose=${() => setTyped({})}>
-    <p><${Said} text=${limit.what} /></p>
-    <div class="fields">
-      <label><span>New limit</span>
-        <input type="number" min="0" step=${say === bytes ? "any" : 1} value=${text}
-          onInput=${(event) => setTyped({ text: event.target.value, unit })} />
-        <span class="quiet">Allowed ${range}. Leave it empty for the default.</span></label>
-      ${say === bytes ? html`<label><span>Unit</span>
-        <select value=${unit} onChange=${(event) => setTyped({ text, unit: event.target.value })}>
-          ${Object.keys(UNITS).map((each) => html`<option value=${each}>${each}</option>`)}</select></label>` : null}
-    </div>
-    <p>Applies to the whole group at once: ${say(limit.value)} → <strong>${say(value)}</strong>.</p>
-    ${limit.used > value ? html`<p class="caution">The current usage, ${say(limit.used)}, is above this limit. ${
-      ABOVE_LIMIT[limit.when_full]}</p>` : null}
-  <//>`;
+  const form = { text: String(limit.value / UNITS[exact]), unit: exact };
+  return html`<${Action} id="change-limit" name="Change" scope=${scope} form=${form} plan=${plan} />`;
 }

@@ -1,11 +1,13 @@
 // Lists the members of the groups, and adds or removes one.
 
-import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
+import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { spare, tolerance, withVoter, without } from "../cluster/quorum.js";
 import { leaderOf, takesNoPart, unreadyOf } from "../cluster/view.js";
 import { TITLES } from "../connection/site.js";
-import { AskFirst, Done, Tag } from "../shared/components.js";
+import { Action } from "../shared/action.js";
+import { Tag } from "../shared/components.js";
 import { explain } from "../shared/error_messages.js";
+import { Status, useScope } from "../shared/scope.js";
 
 /** A node needs up to 8 seconds for a change. This time is added to the usual timeout of a request. */
 const CHANGE_WAIT_SECONDS = 5;
@@ -35,16 +37,16 @@ function groupOf(site, name) {
 }
 
 function Card({ site, groups }) {
-  const [told, setTold] = useState(null);
+  const scope = useScope();
   const ids = [...new Set(groups.flatMap(({ voters, learners }) => [...voters, ...learners]))].sort();
   const heading = `members-${groups[0].name}`;
   return html`<section class="card" aria-labelledby=${heading}>
     <div class="title">
       <h2 id=${heading}>${titleOf(groups)}</h2>
       <p>${describe(groups, tolerance)}</p>
-      ${site.may("cluster") ? html`<span class="end"><${Add} site=${site} groups=${groups} tell=${setTold} /></span>` : null}
+      ${site.may("cluster") ? html`<span class="end"><${Add} groups=${groups} scope=${scope} /></span>` : null}
     </div>
-    <${Done} text=${told} />
+    <${Status} scope=${scope} />
     <table class="members stacked">
       <thead><tr><th scope="col">Member</th><th scope="col">Address</th>
         ${groups.map(({ name }) => html`<th scope="col">${groups.length > 1 ? TITLES[name] : "Role"}</th>`)}<td></td></tr></thead>
@@ -54,7 +56,7 @@ function Card({ site, groups }) {
           groups.some(({ unready }) => unready.includes(id)) ? html` <${Tag} kind="waiting">is not ready<//>` : null}</th>
         <td class="wide"><span class="name">${groups.map(({ addresses }) => addresses[id]).find(Boolean) ?? "–"}</span></td>
         ${groups.map((group) => html`<td data-name=${groups.length > 1 ? TITLES[group.name] : null}><${Role} group=${group} id=${id} /></td>`)}
-        <td class="action">${site.may("cluster") ? html`<${Remove} site=${site} id=${id} tell=${setTold}
+        <td class="action">${site.may("cluster") ? html`<${Remove} id=${id} scope=${scope}
           groups=${groups.filter(({ voters, learners }) => [...voters, ...learners].includes(id))} />` : null}</td>
       </tr>`)}</tbody>
     </table>
@@ -84,51 +86,57 @@ function Effect({ groups, change, when }) {
     <p class=${isRisky ? "caution" : null}><strong>${when}:</strong> ${describe(groups, (group) => tolerance(change(group)))}</p>`;
 }
 
-function Add({ site, groups, tell }) {
-  const [typed, setTyped] = useState({ id: "", address: "" });
-  const [id, address] = [typed.id.trim(), typed.address.trim()];
-  const add = async () => {
-    const isChanged = await changeAll(site, groups, "add", { id, address });
-    tell(isChanged ? `${id} is added. It becomes a voter once it runs and has caught up.` : `${id} is already a member.`);
+function Add({ groups, scope }) {
+  const plan = (typed, bind) => {
+    const [id, address] = [typed.id.trim(), typed.address.trim()];
+    const field = (name, label, hint) => html`<label><span>${label}</span>
+      <input required spellcheck="false" autocomplete="off" ...${bind(name)} /><span class="quiet">${hint}</span></label>`;
+    return {
+      title: `Add a member to ${titleOf(groups)}?`,
+      yes: "Add member",
+      says: html`
+        <div class="fields">${field("id", "Node id", "Its MUFAKAT_NODE_ID.")}${field("address", "Address", "HOST:PORT of its client port.")}</div>
+        <p>This does not start the node. Start it with the settings of the others and <code>MUFAKAT_JOIN=true</code>, before
+          or afterwards. It has no vote until it has caught up.</p>
+        <${Effect} groups=${groups} change=${(group) => withVoter(group, id)} when="Once it votes" />
+        ${groups.some(({ voters, responding }) => voters.some((each) => !responding.includes(each))) ? html`<p class="caution">
+          If a voter is permanently lost, remove it first. It still counts for the majority.</p>` : null}`,
+      requests: requestsOf(groups, "add", { id, address }),
+      run: async (...sends) => (await changeAll(groups, sends)
+        ? `${id} is added. It becomes a voter once it runs and has caught up.` : `${id} is already a member.`),
+    };
   };
-  const field = (name, label, hint) => html`<label><span>${label}</span>
-    <input required value=${typed[name]} spellcheck="false" autocomplete="off"
-      onInput=${(event) => setTyped({ ...typed, [name]: event.target.value })} /><span class="quiet">${hint}</span></label>`;
-  return html`<${AskFirst} name="Add a member" title="Add a member to ${titleOf(groups)}?" yes="Add member" onYes=${add}
-      onClose=${() => setTyped({ id: "", address: "" })}>
-    <div class="fields">${field("id", "Node id", "Its MUFAKAT_NODE_ID.")}${field("address", "Address", "HOST:PORT of its client port.")}</div>
-    <p>This does not start the node. Start it with the settings of the others and <code>MUFAKAT_JOIN=true</code>, before
-      or afterwards. It has no vote until it has caught up.</p>
-    <${Effect} groups=${groups} change=${(group) => withVoter(group, id)} when="Once it votes" />
-    ${groups.some(({ voters, responding }) => voters.some((each) => !responding.includes(each))) ? html`<p class="caution">
-      If a voter is permanently lost, remove it first. It still counts for the majority.</p>` : null}
-  <//>`;
+  return html`<${Action} id="add-member" name="Add a member" scope=${scope} form=${{ id: "", address: "" }} plan=${plan} />`;
 }
 
-function Remove({ site, groups, id, tell }) {
-  const remove = async () => {
-    await changeAll(site, groups, "remove", { id });
-    tell(`${id} is removed. Stop the node if it still runs.`);
-  };
+function Remove({ groups, id, scope }) {
   const voting = groups.filter(({ voters }) => voters.includes(id));
   const isLast = voting.some(({ voters }) => voters.length === 1);
-  return html`<${AskFirst} name="Remove" title="Remove ${id} from ${titleOf(groups)}?" yes="Remove ${id}" isDangerous
-      disabled=${isLast} onYes=${remove}>
-    ${voting.length ? html`<${Effect} groups=${voting} change=${(group) => without(group, id)} when="Afterwards" />`
-      : html`<p>${id} is a learner and has no vote, so the majority does not change.</p>`}
-    ${groups.some(({ leader }) => leader === id) ? html`<p>${id} first transfers its leadership. Requests wait briefly.</p>` : null}
-    <p>The node is not stopped, and keeps its data. It no longer serves clients.</p>
-  <//>`;
+  const plan = () => ({
+    title: `Remove ${id} from ${titleOf(groups)}?`,
+    yes: `Remove ${id}`,
+    says: html`
+      ${voting.length ? html`<${Effect} groups=${voting} change=${(group) => without(group, id)} when="Afterwards" />`
+        : html`<p>${id} is a learner and has no vote, so the majority does not change.</p>`}
+      ${groups.some(({ leader }) => leader === id) ? html`<p>${id} first transfers its leadership. Requests wait briefly.</p>` : null}
+      <p>The node is not stopped, and keeps its data. It no longer serves clients.</p>`,
+    requests: requestsOf(groups, "remove", { id }),
+    run: async (...sends) => `${id} ${await changeAll(groups, sends) ? "is" : "was already"} removed. Stop the node if it still runs.`,
+  });
+  return html`<${Action} id="remove-member" name="Remove" isDangerous disabled=${isLast} scope=${scope} plan=${plan} />`;
+}
+
+function requestsOf(groups, action, member) {
+  return groups.map(({ name: group }) => (
+    { operation: "admin.change_members", body: { [action]: { ...member, group } }, group, wait: CHANGE_WAIT_SECONDS }));
 }
 
 /** Changes one group after another. Returns false if nothing had to change. Rejects with a readable message. */
-async function changeAll(site, groups, action, member) {
+async function changeAll(groups, sends) {
   const changed = [];
-  for (const group of groups) {
-    const body = { [action]: { ...member, group: group.name } };
+  for (const [index, group] of groups.entries()) {
     try {
-      const answer = await site.ask("admin.change_members", body, { group: group.name, wait: CHANGE_WAIT_SECONDS });
-      if (answer.changed) changed.push(group);
+      if ((await sends[index]()).changed) changed.push(group);
     } catch (error) {
       const said = explain(error).replace(/^(`add\.\w+`)(:?)/, (_, field, colon) => `${FIELDS[field]}${colon && " is not valid:"}`);
       throw new Error(changed.length ? `Done for ${titleOf(changed)}, but not for ${TITLES[group.name]}. ${said}` : said);

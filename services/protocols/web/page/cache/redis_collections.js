@@ -5,7 +5,8 @@ import { Problem, Search, Tag, useAnswer } from "../shared/components.js";
 import { ExpandingHead, ExpandingRow } from "../shared/expanding_rows.js";
 import { count, plural } from "../shared/format.js";
 import { Preview, Text } from "../shared/long_text.js";
-import { change, withoutEmpty } from "../shared/route.js";
+import { change } from "../shared/route.js";
+import { useScope } from "../shared/scope.js";
 
 const ROWS_MAX = 50;
 /** Maximum number of a stream entry's fields and values in its collapsed row. */
@@ -20,12 +21,14 @@ const TYPES = {
 };
 
 /** The URL parameters that select the first page. */
-export const FIRST_PAGE = { cursor: "", reverse: "", row: "" };
+export const FIRST_PAGE = { reverse: "", row: "" };
 
-/** Polls the page of elements that the URL selects. The response is not `ok` if the key has no collection. */
-export function useElements(site, { key, cursor, reverse, row }) {
-  const body = { key, cursor, reverse: Boolean(reverse), skip: (rowNumber(row) || 1) - 1, limit: ROWS_MAX, stale_ok: true };
-  return useAnswer(site, "cache.elements", withoutEmpty(body), { isKept: true });
+/** Polls a page of elements, and returns it with its `scope`. The response is not `ok` if the key has no collection. */
+export function useElements(site, { key, reverse, row }) {
+  const query = { key, reverse: Boolean(reverse), skip: (rowNumber(row) || 1) - 1 };
+  const scope = useScope(query);
+  const body = { ...query, ...(scope.after && { cursor: scope.after, skip: 0 }), limit: ROWS_MAX, stale_ok: true };
+  return { ...useAnswer(site, "cache.elements", body, { isKept: true }), scope };
 }
 
 /** Parses a row number, which may have commas like the numbers on the page. Returns 0 if it is invalid. */
@@ -34,20 +37,24 @@ function rowNumber(typed = "") {
   return /^\d{1,15}$/.test(digits) ? Number(digits) : 0;
 }
 
-export function Elements({ site, asked, page }) {
+export function Elements({ site, asked, scope, isOld, page }) {
   const { type, length, elements } = page;
   const rowOf = ({ index }) => count(asked.reverse ? length - index : index + 1);
-  const turn = (cursor) => () => change({ cursor, row: "" });
+  const turn = (cursor) => () => isOld || scope.forward(cursor);
+  const start = (reverse) => () => {
+    scope.rewind();
+    change({ ...FIRST_PAGE, reverse });
+  };
   return html`
     <p>A Redis ${TYPES[type].name} with ${plural(length, "element")}. ${elements.length
       ? `Rows ${rowOf(elements[0])} to ${rowOf(elements.at(-1))}${asked.reverse ? " from the end" : ""}.`
       : length ? "This page is beyond the last row." : ""}</p>
     <nav class="pager" aria-label="Pages of the elements">
-      <button aria-pressed=${!asked.reverse} onClick=${() => change(FIRST_PAGE)}>From the start</button>
-      <button aria-pressed=${Boolean(asked.reverse)} onClick=${() => change({ ...FIRST_PAGE, reverse: 1 })}>From the end</button>
+      <button aria-pressed=${!asked.reverse} onClick=${start("")}>From the start</button>
+      <button aria-pressed=${Boolean(asked.reverse)} onClick=${start(1)}>From the end</button>
       <button disabled=${!page.previous} onClick=${turn(page.previous)}>Previous</button>
       <button disabled=${!page.next} onClick=${turn(page.next)}>Next</button>
-      <${Search} label="Row" value=${asked.row} onChange=${(row) => change({ row, cursor: "" }, { replace: true })} />
+      <${Search} label="Start at row" value=${asked.row} onChange=${(row) => change({ row }, { replace: true })} />
     </nav>
     <${Problem} error=${asked.row && !rowNumber(asked.row) ? { message: "The row must be a whole number, starting at 1." } : null} />
     ${elements.length ? html`<${Table} site=${site} asked=${asked} page=${page} />` : null}`;

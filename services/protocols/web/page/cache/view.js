@@ -3,11 +3,12 @@
 import { html, useEffect, useRef, useState } from "../../vendor/htm-preact/standalone.module.js";
 import { Past } from "../charts/item_charts.js";
 import { useHistories } from "../charts/metric_history.js";
-import { Countdown, LastSeen, Pager, Problem, Search, useAnswer } from "../shared/components.js";
+import { Countdown, LastSeen, Problem, Search, useAnswer } from "../shared/components.js";
 import { Details } from "../shared/details_panel.js";
 import { bytes, count } from "../shared/format.js";
 import { escapedPrefix, Name } from "../shared/names.js";
 import { change, to, withoutEmpty } from "../shared/route.js";
+import { Pager, useScope } from "../shared/scope.js";
 import { Largest } from "./largest_keys.js";
 import { FIRST_PAGE } from "./redis_collections.js";
 import { SlowLog } from "./slowlog.js";
@@ -59,7 +60,8 @@ function HitRate({ site }) {
 function Grid({ site, asked }) {
   const stored = (prefix) => (asked.db ? escapedPrefix(asked.db, prefix) : prefix);
   const start = stored(asked.prefix ?? "");
-  const body = withoutEmpty({ prefix: start, after: asked.after, limit: ROWS_MAX });
+  const scope = useScope(start);
+  const body = withoutEmpty({ prefix: start, after: scope.after, limit: ROWS_MAX });
   const { answer, problem, at, again } = useAnswer(site, "cache.lines", body, { every: RELOAD_MS });
   const changed = useChanges(site, site.narrowed(asked.prefix ?? "").map(stored), answer?.lines, at, again);
   const nodes = site.of("cache");
@@ -67,9 +69,9 @@ function Grid({ site, asked }) {
   return html`<section class="card" aria-label="Lines">
     <div class="title">
       <${Search} label="Begins with" value=${asked.prefix}
-        onChange=${(prefix) => change({ prefix, after: "" }, { replace: true })} />
+        onChange=${(prefix) => change({ prefix }, { replace: true })} />
       <label class="search"><span>Redis database</span>
-        <select value=${asked.db ?? ""} onChange=${(event) => change({ db: event.target.value, after: "" })}>
+        <select value=${asked.db ?? ""} onChange=${(event) => change({ db: event.target.value })}>
           <option value="">${asked.prefix ? "0" : "all"}</option>${DATABASES.map((db) => html`<option value=${db}>${db}</option>`)}
         </select></label>
       ${site.narrowed(asked.prefix ?? "").map((prefix) => html`
@@ -95,7 +97,7 @@ function Grid({ site, asked }) {
         <td data-name="Invalidations">${line.pending?.length ? `waits for ${line.pending.join(", ")}` : "none"}</td>
       </tr>`)}</tbody>
     </table></div>` : null}
-    <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => change({ after })} />
+    <${Pager} scope=${scope} next=${answer?.next} />
   </section>`;
 }
 

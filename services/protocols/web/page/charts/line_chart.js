@@ -1,7 +1,7 @@
 // Draws one line chart over time.
 
 import uPlot from "../../vendor/uplot/uPlot.esm.js";
-import { html, useEffect, useRef } from "../../vendor/htm-preact/standalone.module.js";
+import { html, render, useEffect, useRef } from "../../vendor/htm-preact/standalone.module.js";
 import { count, timeOfDay } from "../shared/format.js";
 
 const HEIGHT = 170;
@@ -43,11 +43,16 @@ export function Chart({ title, unit, names, data }) {
     });
     place.current.style.color = "";
     const drawn = new uPlot({
-      width: place.current.clientWidth, height: HEIGHT, legend: { live: true }, padding: [null, LABEL_WIDTH / 2, null, null],
+      width: place.current.clientWidth, height: HEIGHT, legend: { live: true, markers: { width: 0 } },
+      padding: [null, LABEL_WIDTH / 2, null, null],
       scales: { y: { range: (_, low, high) => [0, Math.max(high ?? 0, 1) * 1.1] } },
       axes: [{ ...axis, values: (_, times) => times.map((at) => timeOfDay(at * 1000)), space: 80, size: 30 }, { ...axis, size: 55 }],
       series: [{ value: (_, at) => (at ? timeOfDay(at * 1000) : "latest") }, ...series],
     }, data, place.current);
+    // uPlot's own markers are boxes, which show only the colour. The first marker belongs to the time.
+    const markers = [...drawn.root.querySelectorAll(".u-marker")].slice(1);
+    series.forEach(({ stroke, dash }, line) => render(html`<svg viewBox="0 0 28 8" aria-hidden="true">
+      <path d="M0 4H28" stroke=${stroke} stroke-width="2" stroke-dasharray=${dash.join(" ")} /></svg>`, markers[line]));
     plot.current = drawn;
     const resized = new ResizeObserver(() => drawn.setSize({ width: place.current.clientWidth, height: HEIGHT }));
     resized.observe(place.current);

@@ -1,9 +1,11 @@
 // Shows and ends the partitions that were requested with `/admin/partition`.
 
-import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
+import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { Action } from "../shared/action.js";
 import { Problem, Tag } from "../shared/components.js";
 import { explain } from "../shared/error_messages.js";
 import { duration } from "../shared/format.js";
+import { useScope } from "../shared/scope.js";
 
 /** A time up to this long is shown in seconds, so that the user sees it count down. */
 const COUNTED_SECONDS_MAX = 600;
@@ -27,19 +29,22 @@ function timeLeft({ seconds_left: seconds }) {
   return seconds <= COUNTED_SECONDS_MAX ? `${Math.ceil(seconds)} s` : duration(seconds);
 }
 
-/** Ends the partitions of `nodes`, and returns a message. A node that fails does not stop the others. */
-export async function heal(site, nodes) {
+/** Returns the plan that ends the partitions of `nodes`. A node that fails does not stop the others. */
+export function healing(nodes) {
   const fault = nodes.every(({ partition }) => partition?.delay_ms) ? "delay" : "partition";
-  const results = await Promise.allSettled(nodes.map(({ id }) => site.ask("admin.heal", {}, { node: id })));
-  const failures = results.flatMap(
-    ({ reason }, index) => (reason ? [`Healing ${nodes[index].id} failed. ${explain(reason)}`] : []));
-  if (failures.length) throw new Error(failures.join(" "));
-  return `The ${fault} of ${nodes.map(({ id }) => id).join(", ")} has ended.`;
+  const run = async (...sends) => {
+    const results = await Promise.allSettled(sends.map((send) => send()));
+    const failures = results.flatMap(
+      ({ reason }, index) => (reason ? [`Healing ${nodes[index].id} failed. ${explain(reason)}`] : []));
+    if (failures.length) throw new Error(failures.join(" "));
+    return `The ${fault} of ${nodes.map(({ id }) => id).join(", ")} has ended.`;
+  };
+  return { requests: nodes.map(({ id }) => ({ operation: "admin.heal", node: id })), run };
 }
 
 export function HealButton({ site, nodes }) {
-  const [problem, setProblem] = useState(null);
+  const scope = useScope(nodes.length > 0);
   if (!nodes.length || !site.may("cluster")) return null;
-  return html`<button onClick=${() => heal(site, nodes).then(() => setProblem(null), setProblem)}>Heal</button>
-    <${Problem} error=${problem} />`;
+  return html`<${Action} id="heal-all" name="Heal" isDirect scope=${scope} plan=${() => healing(nodes)} />
+    <${Problem} error=${scope.status.problem} />`;
 }

@@ -3,7 +3,7 @@
 /** The operations that change no data. An operation that is not listed counts as a change. */
 const READS = new Set([
   "admin.backup_parts", "admin.connections", "admin.limits",
-  "cache.elements", "cache.eviction", "cache.get", "cache.history", "cache.largest", "cache.line", "cache.lines",
+  "cache.elements", "cache.eviction", "cache.history", "cache.largest", "cache.line", "cache.lines",
   "cache.slowlog", "cache.watch",
   "lock.graph", "lock.history", "lock.list", "lock.status",
   "node.backups", "node.elections", "node.history", "node.livez", "node.log", "node.status",

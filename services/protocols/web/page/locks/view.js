@@ -2,12 +2,14 @@
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { Past } from "../charts/item_charts.js";
-import { AskFirst, Countdown, Pager, Problem, Tag, useAnswer } from "../shared/components.js";
+import { Countdown, Problem, Tag, useAnswer } from "../shared/components.js";
 import { Details } from "../shared/details_panel.js";
 import { Filter, SortBy } from "../shared/filter_and_sort.js";
 import { count, plural } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { change, to, withoutEmpty } from "../shared/route.js";
+import { Pager, Status, useScope } from "../shared/scope.js";
+import { ForceRelease, Release } from "./releases.js";
 import { Graph } from "./wait_graph.js";
 
 const ROWS_MAX = 50;
@@ -29,7 +31,9 @@ export function Locks({ site, asked }) {
 
 function List({ site, asked }) {
   const { contains } = asked;
-  const body = withoutEmpty({ contains, sort: asked.sort, after: asked.after, limit: ROWS_MAX, totals: true });
+  const query = withoutEmpty({ contains, sort: asked.sort });
+  const scope = useScope(query);
+  const body = withoutEmpty({ ...query, after: scope.after, limit: ROWS_MAX, totals: true, blocked: true });
   const { answer, isOld, problem, at } = useAnswer(site, "lock.list", body, { isKept: true });
   return html`<section class="card" aria-label="Held locks">
     <div class="title">
@@ -48,46 +52,33 @@ function List({ site, asked }) {
       <tbody>${answer?.locks.map((lock) => html`<tr key=${lock.key} class=${lock.key === asked.key ? "chosen" : null}>
         <th scope="row"><a href=${to("locks", { ...asked, key: lock.key })}><${Name} of=${lock.key} /></a></th>
         <td class="number" data-name="Waiting">${lock.queue_length ? html`<${Tag} kind="waiting">${count(lock.queue_length)}<//>` : 0}</td>
-        <td data-name="Held by"><${Name} of=${lock.holders[0]?.owner ?? ""} />${
+        <td data-name="Held by">${lock.holder_count ? html`<${Name} of=${lock.holders[0].owner} />`
+          : html`<span class="quiet">nobody, but waiters block it</span>`}${
           lock.holder_count > 1 ? html` <span class="quiet">and ${count(lock.holder_count - 1)} more</span>` : null}</td>
-        <td class="number" data-name="Expires in"><${Countdown} seconds=${lock.holders[0]?.expires_in_s} at=${at} /></td>
-        <td data-name="Mode">${lock.mode}</td>
+        <td class="number" data-name="Expires in">${
+          lock.holder_count ? html`<${Countdown} seconds=${lock.holders[0].expires_in_s} at=${at} />` : "–"}</td>
+        <td data-name="Mode">${lock.mode ?? "–"}</td>
       </tr>`)}</tbody>
     </table></div>` : null}
-    <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => isOld || change({ after })} />
+    <${Pager} scope=${scope} next=${answer?.next} isOld=${isOld} />
   </section>`;
 }
 
 /** Shows the holders of a lock, and its waiters in the order in which they will be served. */
 function Lock({ site, name }) {
-  const { answer, problem, at, again } = useAnswer(site, "lock.status", { key: name }, { every: 1000 });
-  const force = async () => {
-    await site.ask("lock.force_release", { key: name });
-    again();
-  };
-  const release = async ({ owner, token }) => {
-    const { ok } = await site.ask("lock.release", { key: name, client_id: owner, token });
-    if (!ok) throw new Error("This owner's hold has already ended.");
-    again();
-  };
-  const says = answer ? (answer.held ? `held by ${plural(answer.holder_count, "owner")}, ${answer.mode}` : "free") : "";
+  const scope = useScope(name);
+  const { answer, problem, at } = useAnswer(site, "lock.status", { key: name }, { every: 1000 });
   const tools = html`
     <a href=${to("locks", { show: "graph", key: name })}>Who waits for whom</a>
-    ${answer?.held && site.may("admin") ? html`<${AskFirst} name="Force release" isDangerous onYes=${force}>
-      <p><strong><${Name} of=${name} /></strong>${` is taken from ${plural(answer.holder_count, "owner")}. They are not notified and may
-        keep working. Their writes can be recognized by their lower fencing token.`}</p>
-      ${answer.queue_length ? html`<p>${plural(answer.queue_length, "owner")}${
-        answer.queue_length === 1 ? " waits for it, and gets it at once." : " wait for it; the first gets it at once."}</p>` : null}
-    <//>` : null}`;
-  return html`<${Details} of=${name} says=${says} tools=${tools} onClose=${() => change({ key: "" })}>
+    ${answer?.held && site.may("admin") ? html`<${ForceRelease} scope=${scope} name=${name} lock=${answer} />` : null}`;
+  return html`<${Details} of=${name} says=${answer ? stateOf(answer) : ""} tools=${tools} onClose=${() => change({ key: "" })}>
     <${Problem} error=${problem} />
-    ${answer?.held ? html`<div class="halves">
+    <${Status} scope=${scope} />
+    ${answer?.held || answer?.queue_length ? html`<div class="halves">
       <${People} title="Holders" rows=${answer.holders} total=${answer.holder_count} columns=${[
         ["Token", (each) => html`<span class="number">${String(each.token)}</span>`],
         ["Expires in", (each) => html`<${Countdown} seconds=${each.expires_in_s} at=${at} />`],
-        ...(site.may("client") ? [["If it is yours", (each) => html`<${AskFirst} name="Release" onYes=${() => release(each)}>
-          <p><strong><${Name} of=${name} /></strong> is released on behalf of <strong><${Name} of=${each.owner} /></strong>. Do this
-            only if your client has stopped. A running client is not notified.</p><//>`]] : []),
+        ...(site.may("client") ? [["If it is yours", (each) => html`<${Release} scope=${scope} name=${name} holder=${each} />`]] : []),
       ]} />
       <${People} title="Waiters, in order" rows=${answer.waiters} total=${answer.queue_length} columns=${[
         ["Times out in", (each) => html`<${Countdown} seconds=${each.deadline_in_s} at=${at} />`],
@@ -96,6 +87,12 @@ function Lock({ site, name }) {
     <h3 class="apart">History</h3>
     <${Past} site=${site} group="lock" item=${{ key: name }} />
   <//>`;
+}
+
+/** A waiter that also needs other locks keeps its place in line, so later requests wait although nobody holds the lock. */
+function stateOf({ held, holder_count: holders, mode, queue_length: waiting }) {
+  if (held) return `held by ${plural(holders, "owner")}, ${mode}`;
+  return waiting ? `not held, but blocked by ${plural(waiting, "waiter")}` : "free";
 }
 
 function People({ title, rows, total, columns }) {

@@ -1,34 +1,43 @@
 // Draws the wait-for graph of locks and owners, and lists the requests that were rejected as deadlocks.
 
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../vendor/htm-preact/standalone.module.js";
-import { Pager, Problem, Search, useAnswer } from "../shared/components.js";
+import { Problem, Search, useAnswer } from "../shared/components.js";
 import { duration } from "../shared/format.js";
 import { Name, visible } from "../shared/names.js";
 import { change, to, withoutEmpty } from "../shared/route.js";
+import { Pager, useScope } from "../shared/scope.js";
 import { BOX_HEIGHT, lay } from "./wait_graph_layout.js";
 
 const EDGES_MAX = 100;
 
 export function Graph({ site, asked }) {
-  const about = asked.key ? { key: asked.key } : asked.owner ? { owner: asked.owner } : { after: asked.after };
-  const { answer, problem } = useAnswer(site, "lock.graph", withoutEmpty({ ...about, limit: EDGES_MAX }));
-  const centre = about.key ? `lock ${about.key}` : about.owner ? `owner ${about.owner}` : null;
+  const about = asked.key ? { key: asked.key } : asked.owner ? { owner: asked.owner } : null;
+  const scope = useScope(about);
+  const exact = useAnswer(site, about && "lock.graph", { ...about, limit: EDGES_MAX });
+  // A text that is not the name of a lock in use is taken as a part of a name.
+  const contains = exact.answer?.edges.length === 0 ? asked.key : undefined;
+  const isListed = !about || contains;
+  const listed = useAnswer(site, isListed && "lock.graph", withoutEmpty({ contains, after: scope.after, limit: EDGES_MAX }));
+  const { answer, problem } = isListed ? listed : exact;
+  const centre = isListed ? null : about.key ? `lock ${about.key}` : `owner ${about.owner}`;
   const cut = answer?.left_out ? "The graph is incomplete."
-    : answer?.next || asked.after ? "The graph may continue on other pages." : null;
+    : isListed && (answer?.next || scope.after) ? "The graph may continue on other pages." : null;
   return html`
     <section class="card" aria-label="Who waits for whom">
       <div class="title">
-        <${Search} label="Around the lock" value=${asked.key}
-          onChange=${(key) => change({ key, owner: "", after: "" }, { replace: true })} />
+        <${Search} label="Around the lock" value=${asked.key} placeholder="a name, or a part of it"
+          onChange=${(key) => change({ key, owner: "" }, { replace: true })} />
         <${Search} label="Around the owner" value=${asked.owner}
-          onChange=${(owner) => change({ owner, key: "", after: "" }, { replace: true })} />
+          onChange=${(owner) => change({ owner, key: "" }, { replace: true })} />
       </div>
       <${Problem} error=${problem} />
+      ${contains && answer?.edges.length ? html`<p>Locks with waiters whose name contains <strong><${Name} of=${contains} /></strong>:</p>` : null}
       ${answer && cut ? html`<p>${cut} Click a name to see its neighbours.</p>` : null}
       ${answer?.edges.length ? html`<${Picture} key=${centre} centre=${centre} nodes=${answer.nodes} edges=${answer.edges} />`
         : answer ? html`<p class="quiet">${centre ? "No holders or waiters."
-          : "Nobody waits for a lock."}</p>` : null}
-      <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => change({ after })} />
+          : answer.next ? "No matches yet. Try the next page."
+          : contains ? "No holders or waiters. Nobody waits for a lock whose name contains this text." : "Nobody waits for a lock."}</p>` : null}
+      ${isListed ? html`<${Pager} scope=${scope} next=${answer?.next} />` : null}
     </section>
     <${Deadlocks} found=${answer?.deadlocks} />`;
 }

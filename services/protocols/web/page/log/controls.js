@@ -1,9 +1,11 @@
 // The buttons of the log view, with the outcome of the last action and the reasons why a button is unavailable.
 
-import { html, useRef, useState } from "../../vendor/htm-preact/standalone.module.js";
-import { heal } from "../cluster/partitions.js";
+import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
+import { healing } from "../cluster/partitions.js";
 import { takesNoPart } from "../cluster/view.js";
-import { Done, Problem, Said } from "../shared/components.js";
+import { Action } from "../shared/action.js";
+import { Said } from "../shared/components.js";
+import { Status, useScope } from "../shared/scope.js";
 import { isolate, isolateDuringWrite, sendWrite, slowDown, transferLeadership } from "./actions.js";
 
 const LOSE_A_WRITE = "Isolate the leader during a write";
@@ -11,22 +13,13 @@ const LOSE_A_WRITE = "Isolate the leader during a write";
 /** `leader` is the id of the group's leader, or null. */
 export function Controls({ site, group, leader }) {
   const [chosen, setChosen] = useState("");
-  const [outcome, setOutcome] = useState({});
-  const latest = useRef();
+  const scope = useScope(group);
   const nodes = site.of(group);
   const node = nodes.find(({ id }) => id === chosen);
   const leading = site.nodes.get(leader);
-  const actions = actionsOf(site, group, node ?? leading, leading, outcome.running);
-  const start = async ({ name, run }) => {
-    const running = { running: name };
-    latest.current = running;
-    setOutcome(running);
-    const result = await run().catch((problem) => ({ problem }));
-    // A write can take seconds. Its outcome must not replace that of a later action.
-    if (latest.current === running) setOutcome(result);
-  };
-  const button = (action) => html`<button disabled=${Boolean(action.obstacle) || outcome.running === action.name}
-    title=${action.obstacle?.replaceAll("`", "")} onClick=${() => start(action)}>${action.name}</button>`;
+  const actions = actionsOf(site, group, node ?? leading, leading, scope.status.running);
+  const propsOf = ({ name, plan, obstacle }) => (
+    { name, plan, scope, disabled: Boolean(obstacle), hint: obstacle?.replaceAll("`", "") });
   const unavailable = Object.groupBy(
     Object.values(actions).filter(({ obstacle }) => obstacle), ({ obstacle }) => obstacle);
   return html`<section class="card controls" aria-label="Experiments">
@@ -35,34 +28,39 @@ export function Controls({ site, group, leader }) {
         <option value="">the leader${leader ? ` (${leader})` : ""}</option>
         ${nodes.map(({ id }) => html`<option key=${id} value=${id}>${id}</option>`)}
       </select></label>
-    <div class="actions">${[actions.write, actions.isolate, actions.slow, actions.transfer].map(button)}</div>
+    <div class="actions">
+      <${Action} id="send-write" isDirect ...${propsOf(actions.write)} />
+      <${Action} id="isolate" ...${propsOf(actions.isolate)} />
+      <${Action} id="slow-down" ...${propsOf(actions.slow)} />
+      <${Action} id="transfer-leadership" ...${propsOf(actions.transfer)} />
+    </div>
     <p class="note">See an entry overwritten, in two steps:</p>
-    <div class="actions">${[actions.lose, actions.heal].map(button)}</div>
+    <div class="actions">
+      <${Action} id="lose-write" ...${propsOf(actions.lose)} />
+      <${Action} id="heal-group" isDirect ...${propsOf(actions.heal)} />
+    </div>
     <ul class="obstacles" aria-label="Unavailable buttons">
       ${Object.entries(unavailable).map(([obstacle, those]) => html`
         <li key=${obstacle}>
           <i>${those.map(({ name }) => name).join(", ")}:</i> <${Said} text=${obstacle} /></li>`)}</ul>
-    ${outcome.running ? html`<p class="quiet" role="status">Waiting for the answer…</p>`
-      : outcome.isUnknown ? html`<p class="caution" role="status"><${Said} text=${outcome.text} /></p>`
-      : html`<${Done} text=${outcome.text} />`}
-    <${Problem} error=${outcome.problem} />
+    <${Status} scope=${scope} />
   </section>`;
 }
 
 /** Returns the actions. An action's `obstacle` says why it is unavailable. Both nodes may be undefined. */
 function actionsOf(site, group, node, leader, running) {
   const partitioned = site.of(group).filter(({ partition }) => partition);
-  const action = (name, run, ...obstacles) => (
-    { name, run, obstacle: [site.isFrozen && "The page is frozen.", ...obstacles].find(Boolean) });
+  const action = (name, plan, ...obstacles) => (
+    { name, plan, obstacle: [site.isFrozen && "The page is frozen.", ...obstacles].find(Boolean) });
   const noAdmin = !site.may("cluster")
     && `Your token needs the role admin${site.prefixes ? " and no prefixes" : ""}.`;
   const noPeer = site.of(group).length < 2 && "The group has only one node.";
   return {
     write: action("Send a write", () => sendWrite(site, group, node),
       !site.may("client") && "Your token needs the role client.", whyUnusable(node, group)),
-    isolate: action("Isolate", () => isolate(site, node),
+    isolate: action("Isolate", () => isolate(node),
       noAdmin, noPeer, whyUnusable(node, group) ?? whyNoPartition(node)),
-    slow: action("Slow down", () => slowDown(site, node),
+    slow: action("Slow down", () => slowDown(node),
       noAdmin, noPeer, whyUnusable(node, group) ?? whyNoPartition(node)),
     transfer: action(node === leader ? "Transfer leadership" : "Make it the leader",
       () => transferLeadership(site, group, leader, node),
@@ -70,7 +68,7 @@ function actionsOf(site, group, node, leader, running) {
       node?.partition?.active && `${node.id} is partitioned.`),
     lose: action(LOSE_A_WRITE, () => isolateDuringWrite(site, group, leader),
       noAdmin, noPeer, whyUnusable(leader, group) ?? whyNoPartition(leader)),
-    heal: action("Heal", async () => ({ text: await heal(site, partitioned) }),
+    heal: action("Heal", () => healing(partitioned),
       // A node proposes an overwritten write again if its client is still waiting.
       noAdmin, running === LOSE_A_WRITE && "The write is still waiting.",
       !partitioned.length && "No reachable node is partitioned."),

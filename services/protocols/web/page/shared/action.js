@@ -19,7 +19,7 @@ const Host = createContext();
 /**
  * A button that changes something. `id` is a literal name that no other place in the source uses. The outcome appears
  * in the status line of `scope`. With `isDirect`, there is no dialog; this is for requests that harm no existing data.
- * `form` has the initial values of the dialog's fields.
+ * `form` has the initial values of the dialog's fields. With `submits`, Enter in the surrounding form presses the button.
  *
  * `plan(typed, bind)` is called when the dialog opens, and again only when the user edits a field. `typed` has the
  * fields' values, and `bind(name)` returns the attributes of a field. The result has these properties:
@@ -34,7 +34,7 @@ const Host = createContext();
  *   progress      is shown while `run` runs
  *   closesAtOnce  closes the dialog before `run` ends, so that the user can watch the effect
  */
-export function Action({ id, name, scope, plan, form = {}, isDirect, isDangerous, isStrong, disabled, hint }) {
+export function Action({ id, name, scope, plan, form = {}, isDirect, isDangerous, submits, disabled, hint }) {
   const { site, open } = useContext(Host);
   const click = async (event) => {
     if (isRepeated(event) || scope.status.running === name) return;
@@ -42,8 +42,8 @@ export function Action({ id, name, scope, plan, form = {}, isDirect, isDangerous
     const tell = scope.begin(name);
     tell(await perform(site, freeze(site, plan(form))));
   };
-  return html`<button type="button" data-action=${id} aria-haspopup=${isDirect ? null : "dialog"} title=${hint}
-    class=${isDangerous ? "danger" : isStrong ? "strong" : null} disabled=${disabled || scope.status.running === name}
+  return html`<button type=${submits ? "submit" : "button"} data-action=${id} aria-haspopup=${isDirect ? null : "dialog"} title=${hint}
+    class=${isDangerous ? "danger" : submits ? "strong" : null} disabled=${disabled || scope.status.running === name}
     onClick=${click}>${name}</button>`;
 }
 
@@ -88,7 +88,7 @@ function Dialog({ site, id, name, scope, plan, form, onClose }) {
     }
   };
   const isDone = Boolean(outcome?.text);
-  return html`<dialog ref=${dialog} data-action=${id} onClose=${onClose} aria-labelledby="question">
+  return html`<dialog ref=${dialog} data-action=${id} onClose=${onClose} aria-labelledby="question" aria-busy=${isBusy}>
     <form onSubmit=${submit}>
       <h2 id="question">${frozen.title ?? `${name}?`}</h2>
       <fieldset class="described" disabled=${isBusy || isDone}>${frozen.says}</fieldset>

@@ -7,7 +7,7 @@ import { change } from "./route.js";
 /** The name filter of a list. */
 export function Filter({ asked }) {
   return html`<${Search} label="Name contains" value=${asked.contains}
-    onChange=${(contains) => change({ contains, after: "" }, { replace: true })} />`;
+    onChange=${(contains) => change({ contains }, { replace: true })} />`;
 }
 
 /** A column heading that sorts the list. Numbers sort in descending order, and names alphabetically. */
@@ -15,5 +15,5 @@ export function SortBy({ by, asked, children }) {
   const isName = by === "name";
   const order = by !== (asked.sort ?? "name") ? null : isName ? "ascending" : "descending";
   return html`<th scope="col" class=${isName ? null : "number"} aria-sort=${order}>
-    <button class="sort" onClick=${() => change({ sort: isName ? "" : by, after: "" })}>${children}</button></th>`;
+    <button class="sort" onClick=${() => change({ sort: isName ? "" : by })}>${children}</button></th>`;
 }

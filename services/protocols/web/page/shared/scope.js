@@ -30,8 +30,12 @@ class Scope {
     this.#turn([...this.#cursors, cursor]);
   }
 
-  back(pages = 1) {
-    this.#turn(this.#cursors.slice(0, -pages));
+  back() {
+    this.#turn(this.#cursors.slice(0, -1));
+  }
+
+  rewind() {
+    this.#turn([]);
   }
 
   /** Returns the ticked ones among the ids of the visible rows. A row that has left the list is never returned. */
@@ -86,7 +90,7 @@ export function Status({ scope: { status: { running, text, isUnknown, problem } 
 export function Pager({ scope, next, isOld, label = "Pages" }) {
   if (!scope.after && !next) return null;
   return html`<nav class="pager" aria-label=${label}>
-    ${scope.after ? html`<button onClick=${() => scope.back(scope.pageNumber)}>First page</button>` : null}
+    ${scope.after ? html`<button onClick=${() => scope.rewind()}>First page</button>` : null}
     ${scope.pageNumber > 2 ? html`<button onClick=${() => scope.back()}>Previous page</button>` : null}
     ${next ? html`<button onClick=${() => isOld || next === scope.after || scope.forward(next)}>Next page</button>` : null}
   </nav>`;

@@ -2,16 +2,23 @@
 
 import { html, useEffect, useMemo, useState } from "../../vendor/htm-preact/standalone.module.js";
 import { parseWritten, stringify } from "../connection/json.js";
-import { AskFirst, Said, Search, Tag } from "../shared/components.js";
+import { Action } from "../shared/action.js";
+import { Said, Search, Tag } from "../shared/components.js";
 import { count } from "../shared/format.js";
 import { Json } from "../shared/long_text.js";
 import { change, to } from "../shared/route.js";
+import { Status, useScope } from "../shared/scope.js";
 import { LANGUAGES } from "./code_snippets.js";
+import { harmless } from "./examples.js";
 
 const FAMILIES = { lock: "Locks", queue: "Queues", cache: "Cache", node: "Every node", admin: "For operators" };
 /** Timeout for fetching `/openapi.json`, and the delay before a retry. */
 const DESCRIBE_MS_MAX = 5000;
 const AGAIN_MS = 2000;
+/** The start of the prefilled names. */
+const PREFIX = "try-it-";
+/** The writes that only add something. With `dedup`, a message can also replace another one. */
+const ADDING = new Set(["lock.acquire", "queue.enq", "queue.push"]);
 
 export function TryIt({ site, asked }) {
   const { operations, isLost } = useOperations();
@@ -93,7 +100,9 @@ function plain(schema) {
 }
 
 function Operation({ site, operation }) {
-  const { name, method, path, sentence, text, right, example, fields, isFile } = operation;
+  const { name, method, path, sentence, text, right, fields, isFile } = operation;
+  const scope = useScope();
+  const example = harmless(operation, `${site.prefixes?.[0] ?? ""}${PREFIX}`);
   const [typed, setTyped] = useState(() => Object.fromEntries(Object.entries(example).map(([field, value]) => [
     field, typeof value === "string" ? value : stringify(value)])));
   const [answer, setAnswer] = useState(null);
@@ -101,40 +110,41 @@ function Operation({ site, operation }) {
   const { body, wrong } = useMemo(() => bodyOf(fields, typed), [fields, typed]);
   const call = { ...operation, body, address: addressOf(site, operation), hasToken: right !== "public" && Boolean(site.token) };
   const isFit = !isFile && site.may(right) && !Object.keys(wrong).length;
-  /** Confirm admin writes, because the example values could name a queue that is in use. */
-  const asksFirst = right === "admin" && method === "POST";
+  const isHarmless = method === "GET" || right === "reader" || (ADDING.has(name) && !body.dedup);
   const node = operation.group ? undefined : site.greeting.node;
-  const submit = (event) => {
-    event.preventDefault();
-    if (isFit && !asksFirst) send();
-  };
-  const send = async () => {
-    const began = performance.now();
-    const done = (status, told) => setAnswer({ status, told, ms: performance.now() - began });
-    setAnswer({ status: null });
-    try {
-      done(200, await site.ask(name, body, { wait: Number(body.wait) || 0, node }));
-    } catch (error) {
-      done(error.status ?? "no answer", error.body ?? { detail: error.message });
-    }
-  };
+  const wait = Number(body.wait) || 0;
+  const plan = () => ({
+    title: `Send ${name}?`,
+    yes: `Send ${name}`,
+    says: html`<p>This can change existing data or affect other users: <${Said} text=${sentence} /></p>
+      ${node ? html`<p>The request goes to <strong>${node}</strong>.</p>` : null}<${Json} of=${body} />`,
+    requests: [{ operation: name, body, node, wait }],
+    closesAtOnce: wait > 0,
+    run: async (send) => {
+      const began = performance.now();
+      setAnswer(null);
+      const [status, told] = await send().then(
+        (response) => [200, response], (error) => [error.status ?? "no answer", error.body ?? { detail: error.message }]);
+      setAnswer({ status, told, ms: performance.now() - began });
+      return `${name}: ${status}${told?.reason ? `, ${told.reason}` : ""}.`;
+    },
+  });
   return html`<section class="card" aria-labelledby="operation">
     <div class="title"><h2 id="operation">${name}</h2><p><code>${method} ${path}</code></p>
       ${right === "admin" ? html`<${Tag} kind="waiting">admin<//>` : null}</div>
     <p><${Said} text=${`${sentence} ${text ?? ""}`} /></p>
-    <form class="fields" onSubmit=${submit}>
+    <form class="fields" onSubmit=${(event) => event.preventDefault()}>
       ${fields.map((field) => html`<${Field} key=${field.name} field=${field} text=${typed[field.name] ?? ""} problem=${wrong[field.name]}
         onType=${(value) => setTyped({ ...typed, [field.name]: value })} />`)}
       ${isFile ? html`<p class="quiet">The response is a file or a stream. Use a call below.</p>`
         : !site.may(right) ? html`<p class="quiet">Your token has the role ${site.role}; this needs ${right}.</p>`
-        : asksFirst ? null : html`<button class="strong" disabled=${!isFit}>Send</button>`}
+        : isHarmless ? html`<${Action} id="try-harmless" name="Send" submits isDirect disabled=${!isFit} scope=${scope} plan=${plan} />`
+        : html`<${Action} id="try-change" name="Send" submits isDangerous disabled=${!isFit} scope=${scope} plan=${plan} />`}
     </form>
-    ${asksFirst && site.may(right) && !isFile ? html`<${AskFirst} name="Send" yes="Send ${name}" isDangerous disabled=${!isFit} onYes=${send}>
-      <p>This can affect other users: <${Said} text=${sentence} /></p>
-      ${node ? html`<p>The request goes to <strong>${node}</strong>.</p>` : null}<${Json} of=${body} /><//>` : null}
     ${answer ? html`<div role="status">
-      <h3>${answer.status === null ? "Waiting for the answer…" : html`${answer.status} <span class="quiet">after ${count(Math.round(answer.ms))} ms</span>`}</h3>
-      ${answer.told ? html`<${Json} of=${answer.told} />` : null}</div>` : null}
+      <h3>${answer.status} <span class="quiet">after ${count(Math.round(answer.ms))} ms</span></h3>
+      ${answer.told ? html`<${Json} of=${answer.told} />` : null}</div>`
+      : scope.status.running ? html`<${Status} scope=${scope} />` : null}
     <div class="tabs" role="group" aria-label="The same call">${Object.keys(LANGUAGES).map((each) => html`
       <button aria-pressed=${each === language} onClick=${() => setLanguage(each)}>${each}</button>`)}</div>
     <pre class="call">${LANGUAGES[language](call)}</pre>
