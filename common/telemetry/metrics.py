@@ -168,6 +168,7 @@ class Metrics:
     mufakat_schedule_skipped_total = CounterFamily("Scheduled runs skipped because one was unfinished", "queue")
     mufakat_queue_fullness_ratio = GaugeFamily("Used share of a limit, and its largest queue", "limit", "queue")
     mufakat_queue_dead_fullness_ratio = GaugeFamily("Used share of the space for dead letters", "limit", "queue")
+    mufakat_queue_snoozed_seconds = GaugeFamily("Longest time for which a job has been snoozed or held", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
     mufakat_queue_silent_consumers = GaugeFamily("Consumers that are skipped until their client responds to a ping")
     mufakat_queue_unused_turns_total = CounterFamily("Turns at a limited queue that another node did not use in time")

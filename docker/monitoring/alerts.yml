@@ -447,6 +447,16 @@ groups:
           runbook: docs/operate/alerts.md#mufakatjobrunslong
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatJobRunsLong"
 
+      # The range bridges an election, during which no node reports the metric.
+      - alert: MufakatJobSnoozedLong
+        expr: max by (cluster, queue) (max_over_time(mufakat_queue_snoozed_seconds[2m])) >= 3600
+        labels: {severity: warning}
+        annotations:
+          summary: A job of the queue {{ $labels.queue }} may never finish
+          description: It has been snoozed or held for {{ $value | humanizeDuration }}.
+          runbook: docs/operate/alerts.md#mufakatjobsnoozedlong
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatJobSnoozedLong"
+
       # A `dedup_id` exists to skip a run now and then. So the unfinished message must also be old. In `other`, the
       # two may belong to different queues. A node reports the age of `other` only together with the worst queues.
       - alert: MufakatScheduleBlocked

@@ -156,6 +156,20 @@ tests:
         eval_time: 1m
         exp_samples: [{labels: '{alertname="MufakatDeadLettersFull", queue="failing"}', value: 1}]
 
+  - name: a job has been snoozed for an hour, and its alert lasts through an election
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mufakat", instance="a"}', values: 1x9}
+      - {series: 'mufakat_queue_snoozed_seconds{instance="a", queue="stuck"}', values: 3600 3660 stale 3780 stale}
+      - {series: 'mufakat_queue_snoozed_seconds{instance="a", queue="fine"}', values: 3599x9}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="MufakatJobSnoozedLong", queue="stuck"}', value: 1}]
+      - expr: ALERTS
+        eval_time: 7m
+        exp_samples: []
+
   - name: one queue is unread, and another one only seems so to a node that has stopped applying entries
     interval: 1m
     input_series:

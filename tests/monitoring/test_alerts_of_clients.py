@@ -242,6 +242,28 @@ def test_hung_job_blocks_its_schedule_while_its_busy_worker_counts_as_a_consumer
         alerts.after(1)
 
 
+def test_job_that_snoozes_for_an_hour_is_reported_despite_a_rolling_restart():
+    def snooze(queue, seconds):
+        call(world, "/queue/nack", **delivery(world, queue), snooze=True, delay=seconds)
+
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        for queue in ("stuck", "brief"):
+            call(world, "/queue/push", queue=queue, payload=1)
+        snooze("stuck", 1_790)
+        snooze("brief", 1_790)
+        alerts.after(30)
+        snooze("stuck", 7_200)
+        call(world, "/queue/pop", queue="brief")
+        for node in world.nodes.values():
+            restart(world, node)
+        alerts.after(28)
+        alerts.after(4, alert("JobSnoozedLong", queue="stuck"))
+
+        call(world, "/queue/purge", queue="stuck")
+        alerts.after(4)
+
+
 @pytest.fixture
 def crowd(monkeypatch):
     """The names of more queues than have labels or fit into a ranking. Fewer labels keep `promtool` fast."""

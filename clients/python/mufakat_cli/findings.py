@@ -44,6 +44,8 @@ DEAD_LETTERS_MANY = 100
 DEAD_LETTERS_SHARE = 0.5
 #: A delivery of this age is reported. The alert `MufakatJobRunsLong` has the same threshold.
 LONG_JOB_SECONDS = 3_600.0
+#: A job that has been snoozed or held this long is reported, as by `MufakatJobSnoozedLong`.
+LONG_SNOOZE_SECONDS = 3_600.0
 #: A schedule that skips runs is reported if a message of its queue is this old, as by `MufakatScheduleBlocked`.
 BLOCKED_SCHEDULE_SECONDS = 900.0
 #: A message of this age is reported if a delivery limit holds it back, as by `MufakatQueueLimited`.
@@ -157,6 +159,7 @@ def findings_of(
         *_elections(elections, view, {member.group for member in members if member.node in cut}),
         *_clocks(_without(elections, view.sick_with("wrong_clock"))),
         *_long_jobs(queues),
+        *_long_snoozes(queues),
         *_limited_queues(queues),
         *_blocked_schedules(schedules, queues),
         *_dead_letters(queues),
@@ -605,6 +608,18 @@ def _long_jobs(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
             name = queue["queue"]
             what = f"A job of the queue `{name}` has been running for {seconds(running_s)}."
             yield Finding(what, _hung_job_advice(name), (name,))
+
+
+def _long_snoozes(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
+    for queue in queues:
+        if (snoozed_s := queue.get("longest_snoozed_s") or 0) >= LONG_SNOOZE_SECONDS:
+            name, message_id = queue["queue"], queue["longest_snoozed_id"]
+            what = f"Message {message_id} of the queue `{name}` has been snoozed or held for {seconds(snoozed_s)}."
+            advice = (
+                f"See `mufakat queue peek {quote(name)} --id {message_id}`. Fix what the job waits for, or remove it "
+                f"with `mufakat queue cancel {message_id}`."
+            )
+            yield Finding(what, advice, (name,))
 
 
 def _limited_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:

@@ -26,7 +26,7 @@ from ..replicated.machine import QueueMachine
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .waiting import WaitLists
-from .worst_queues import WORST_QUEUES_MAX, WorstQueues, limit_of
+from .worst_queues import NOTABLE_SECONDS, WORST_QUEUES_MAX, WorstQueues, limit_of
 
 #: Number of queues that get their own label if a scrape names no queue.
 QUEUE_LABELS_MAX = 100
@@ -102,6 +102,10 @@ class QueueMetrics:
         for sample in measure(metrics, store, self._wait_lists, named, node.cluster_time_ms(), is_full=is_full):
             if sample[0] not in replayed or node.is_current:
                 yield sample
+        # A node that is cut off would not see the end of a snooze.
+        if node.is_current and node.leader != NO_NODE:
+            for name, seconds in _snoozed_seconds(store, node.cluster_time_ms()):
+                yield metrics.mufakat_queue_snoozed_seconds, (name,), seconds
         if self._is_scanned and not named:
             yield metrics.mufakat_queue_oldest_seconds, (OTHER_QUEUES,), self._worst.oldest_s
             yield from self._worst.samples()
@@ -195,6 +199,18 @@ def dead_fullness(machine: ReplicatedMachine[QueueMachine]) -> list[Row]:
         if (queue.dead_bytes or queue.settings.dead_letter_queue)
         and (usage := dead_letters.fullest(store, queue, machine.version))
         and usage.ratio >= DEAD_FULLNESS_MIN
+    ]
+    return nlargest(WORST_QUEUES_MAX, rows, itemgetter(1))
+
+
+def _snoozed_seconds(store: QueueStore, now_ms: int) -> list[tuple[str, float]]:
+    """Returns the queues with the highest `longest_snoozed_s`. Short snoozes create no series."""
+    rows = [
+        (queue.name, longest[0] / 1000)
+        for queue in store.queues.values()
+        if queue.snoozes is not None
+        and (longest := queue.snoozes.longest(now_ms))
+        and longest[0] >= NOTABLE_SECONDS * 1000
     ]
     return nlargest(WORST_QUEUES_MAX, rows, itemgetter(1))
 

@@ -121,6 +121,18 @@ def test_long_jobs_and_blocked_schedules_are_reported(running_s, waiting_s, outc
         assert what in finding.what and advice in finding.advice
 
 
+@pytest.mark.parametrize(("snoozed_s", "count"), [(None, 0), (3_599, 0), (3_600, 1)])
+def test_a_job_that_has_been_snoozed_for_an_hour_is_named(snoozed_s, count):
+    queue = {"queue": "jobs", "dead": 0, "ready": 0, "in_flight": 0, "delayed": 1, "bytes": 300}
+    queue |= {"longest_snoozed_s": snoozed_s, "longest_snoozed_id": "17"}
+
+    found = findings_of(dict.fromkeys(NODES, status()), {}, [queue], LOCAL, ("lock",))
+
+    assert [("Message 17" in each.what, "peek jobs --id 17" in each.advice) for each in found] == [
+        (True, True)
+    ] * count
+
+
 def test_overloaded_nodes_share_one_finding_which_explains_the_elections():
     answers: Answers = {"a": status(**overloaded(4000)), "b": status(**overloaded(9000)), "c": status()}
 
