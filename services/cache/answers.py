@@ -155,6 +155,12 @@ class Items(Answer, kw_only=True):
     items: list[Item]
 
 
+class Values(Answer, kw_only=True):
+    """Has the keys that exist and their values, in the order of the request."""
+
+    values: dict[str, Raw]
+
+
 class Row(Struct, kw_only=True):
     """The metadata of one cache line. `type` is its Redis type; a JSON value always has the type `string`.
     `evictable` is true for a copy, which the default policy may evict."""

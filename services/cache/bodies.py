@@ -135,6 +135,7 @@ class RenewBody(Struct, forbid_unknown_fields=True):
 
 class KeysBody(Struct, forbid_unknown_fields=True):
     keys: Annotated[list[Name], Meta(min_length=1, max_length=KEYS_MAX, description="up to 1,000")]
+    only_values: Annotated[bool, Meta(description="return `values` instead of `items`, which is faster")] = False
 
 
 class DeleteBody(Struct, forbid_unknown_fields=True):
@@ -281,6 +282,15 @@ def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool =
     if size > limits.key_bytes:
         raise bad_request(limits.exceeded("key_bytes", f"The field `{field}` has {size} bytes as UTF-8") + ".")
     return check_name(key, field, limits.key_bytes, is_new=is_new)
+
+
+def keys_of(context: NodeContext, keys: list[str]) -> list[str]:
+    """Validates several keys like `key_of`, and returns them."""
+    # Keys of printable ASCII characters are valid if the shortest and the longest one are.
+    is_plain = (joined := "".join(keys)).isascii() and joined.isprintable()
+    for key in (min(keys, key=len), max(keys, key=len)) if is_plain else keys:
+        key_of(context, key, "keys")
+    return keys
 
 
 def tags_of(context: NodeContext, tags: list[str]) -> tuple[str, ...]:

@@ -41,7 +41,7 @@ from .local.renewals import Renewals
 from .local.sharing import Sharing
 from .local.uses import UseReporter
 from .local.write_batcher import WriteBatcher
-from .reading import find, read_many, read_one, read_rows
+from .reading import find, read_many, read_one, read_rows, read_values
 from .replica import CacheReplica
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from .replicated.expiry_and_invalidation import INVALIDATED_TOPIC
@@ -233,16 +233,16 @@ async def edit(call: Call[CacheMachine], body: bodies.EditBody) -> answers.Writt
     right="reader",
     example={"keys": ["a", "b"]},
 )
-async def mget(call: Call[CacheMachine], body: bodies.KeysBody) -> answers.Items:
+async def mget(call: Call[CacheMachine], body: bodies.KeysBody) -> answers.Items | answers.Values:
     """Read several values.
 
     The read is atomic. Unlike a single read, this request never grants a lease to compute a missing value. A node
     records all keys that it starts to cache in one log entry.
     """
-    items = await read_many(call, body)
-    size = sum([len(item.key) + memoryview(item.val).nbytes for item in items])
-    call.has_large_answer = size > answers.LARGE_ANSWER_BYTES
-    return answers.Items(items=items)
+    keys = bodies.keys_of(call.context, body.keys)
+    if body.only_values:
+        return answers.Values(values=await read_values(call, keys))
+    return answers.Items(items=await read_many(call, keys))
 
 
 def _tags(body: Any) -> Iterable[str]:

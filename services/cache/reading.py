@@ -15,9 +15,8 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import repeat
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 from msgspec.structs import replace
 
 from mufakat_server.common.api_error import ApiError, bad_request
@@ -28,8 +27,9 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.command import Command, ResultT
 
-from .answers import Found, Item, hit_of, item_of, with_value
-from .bodies import KeysBody, ReadBody, key_of, lease_ms_of
+from .answers import LARGE_ANSWER_BYTES, Found, Item, hit_of, item_of, with_value
+from .bodies import ReadBody, key_of, lease_ms_of
+from .layouts import json_of
 from .local.coherence import Coherence
 from .local.lines import LocalLine
 from .local.parts import local_cache
@@ -60,8 +60,6 @@ RETRY_S_MAX = 1.0
 _ABSENT: Found = {"hit": False, "state": "I"}
 #: Stands in for a fill of a key that is certainly missing.
 _NOT_FILLED: ReadResult = {"hit": False, "val": None, "state": "I"}
-#: A placeholder result for a local hit. It is used only to count the hit in the metrics.
-_HELD: Found = {"hit": True}
 
 
 def find(call: Call[CacheMachine], asked: ReadBody) -> LocalLine | None:
@@ -92,28 +90,43 @@ async def read_one(call: Call[CacheMachine], asked: ReadBody) -> Found:
             result = _ABSENT
         else:
             result = _filled(coherence, key, await _replicate_read(call, Fill(key, context.node_id)))
-    _count_reads(context, [result])
+    _count_reads(context, [result], 1)
     if "lease" in result:
         # Register an undo, so that another caller gets the fill lease if this response cannot be delivered.
         call.undo = partial(local_cache(context).fills.undo, key, result["lease"])
     return result
 
 
-async def read_many(call: Call[CacheMachine], asked: KeysBody) -> list[Item]:
+async def read_many(call: Call[CacheMachine], keys: list[str]) -> list[Item]:
     """Reads several keys atomically. Raises `ApiError` (413) if the values are too large in total."""
     context = call.context
-    keys = [key_of(context, key, "keys") for key in asked.keys]
     coherence = local_cache(context).coherence
     if lines := await _read_shared(call, coherence, keys):
         results = {key: _found(coherence, line, len(keys)) for key, line in lines.items()}
     else:
         results = await _hit_or_fill(call, coherence, keys)
-    size = sum(memoryview(results[key]["val"]).nbytes for key in keys if results[key]["hit"])
-    if size > MGET_BYTES_MIN and size > (limits := limits_of(context)).command_bytes:
+    _note_size(call, keys, sum([len(results[key]["val"]) for key in keys if results[key]["hit"]]))
+    _count_reads(context, [*results.values()], len(results))
+    return [item_of(key, results[key]) for key in keys]
+
+
+async def read_values(call: Call[CacheMachine], keys: list[str]) -> dict[str, Raw]:
+    """Works like `read_many`, but returns only the keys that exist and their values."""
+    values = {
+        key: Raw(row.value if type(row.value) is bytes else json_of(row.value, len(keys)))
+        for key, row in (await read_rows(call, keys)).items()
+        if row is not None
+    }
+    _note_size(call, keys, sum(map(len, values.values())))
+    return values
+
+
+def _note_size(call: Call[CacheMachine], keys: list[str], size: int) -> None:
+    """Tells the call whether a response with `size` bytes of values is large. Raises 413 if it is too large."""
+    if size > MGET_BYTES_MIN and size > (limits := limits_of(call.context)).command_bytes:
         limits = replace(limits, command_bytes=max(MGET_BYTES_MIN, limits.command_bytes))
         raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The values have {size} bytes") + ".")
-    _count_reads(context, list(results.values()))
-    return [item_of(key, results[key]) for key in keys]
+    call.has_large_answer = size + sum(map(len, keys)) > LARGE_ANSWER_BYTES
 
 
 async def _hit_or_fill(call: Call[CacheMachine], coherence: Coherence, keys: list[str]) -> dict[str, Found]:
@@ -148,9 +161,9 @@ async def read_rows(call: Call[CacheMachine], keys: Sequence[str]) -> Mapping[st
     """Reads the keys atomically. A missing key maps to None."""
     coherence = local_cache(call.context).coherence
     if lines := await _read_shared(call, coherence, keys):
-        _count_reads(call.context, [_ABSENT if line is None else _HELD for line in lines.values()])
+        _count_reads(call.context, [_ABSENT for line in lines.values() if line is None], len(lines))
         return lines
-    rows: dict[str, Row | None] = {key: coherence.may_serve(key) for key in keys}
+    rows: dict[str, Row | None] = {key: (held := coherence.hit(key)) and held.line for key in keys}
     results = await _read_through_log(call, coherence, [key for key, row in rows.items() if row is None])
     for key, result in results.items():
         if (value := result["val"]) is not None:
@@ -160,7 +173,7 @@ async def read_rows(call: Call[CacheMachine], keys: Sequence[str]) -> Mapping[st
             rows[key] = line if line is not None and line.version == version else SupersededLine(value, version)
     if results and len(rows) > 1:
         rows |= await _read_together(call, coherence, rows)
-    _count_reads(call.context, [*results.values(), *repeat(_HELD, len(rows) - len(results))])
+    _count_reads(call.context, [*results.values()], len(rows))
     return rows
 
 
@@ -335,10 +348,11 @@ def _filled(coherence: Coherence, key: str, result: ReadResult, share: int = 1) 
     return with_value(found, value, share)
 
 
-def _count_reads(context: NodeContext, results: Sequence[Found | ReadResult]) -> None:
-    """Updates the read metrics. Every read that finds its key counts as a hit, even if it needed a fill."""
-    hits = sum(1 for result in results if result["hit"])
-    context.metrics.served.cache_reads += len(results)
-    context.metrics.cache_hit_total.add(hits)
-    context.metrics.cache_miss_total.add(len(results) - hits)
+def _count_reads(context: NodeContext, results: Sequence[Found | ReadResult], count: int) -> None:
+    """Updates the metrics for `count` reads, whose `results` may omit local hits. Every read that finds its key
+    counts as a hit, even if it needed a fill."""
+    misses = sum(1 for result in results if not result["hit"])
+    context.metrics.served.cache_reads += count
+    context.metrics.cache_hit_total.add(count - misses)
+    context.metrics.cache_miss_total.add(misses)
     context.metrics.cache_filled_total.add(sum(1 for result in results if result.get("source") == "fill"))

@@ -119,5 +119,7 @@ async def test_adapters_work_with_a_node_of_0_4_0(tmp_path):
         node = f"http://127.0.0.1:{old.port}"
 
         assert await asyncio.to_thread(write_all, node, "all:", evictable=True) == [None] * 3
+        async with mufakat.connect(node) as mk:
+            assert await mk.cache(prefix="all:").get_many(["a", "none", "c"]) == {"a": 1, "c": 1}
         assert await asyncio.to_thread(write_by_dogpile, node) == [None] * 3
         assert await write_results(node) == [None] * 4

@@ -20,11 +20,14 @@ from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
 from ._caching.results import ResultType, result_type_of
 from ._client_base import ClientBase
 from ._connection.subscription import Subscription
+from ._connection.unsupported import UNKNOWN_FIELD
 from ._values import as_stored, checked_batches, from_stored
 from .errors import Refused
 
 #: Maximum number of changes that a watcher buffers.
 WATCHED_MAX = 1_000
+#: Maximum number of keys in one request of `get_many`.
+READ_TOGETHER_MAX = 1_000
 #: Maximum number of concurrent deletions.
 DELETED_TOGETHER_MAX = 100
 
@@ -145,13 +148,25 @@ class Cache:
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Returns the keys that exist and their values. Each value is current, but the result is not a snapshot."""
-        wanted = [self._name(key) for key in several(keys, "keys")]
+        prefix = self._prefix
+        names = [prefix + key if type(key) is str else self._name(key) for key in several(keys, "keys")]
         found: dict[str, Any] = {}
-        for first in range(0, len(wanted), 1_000):
-            answer = await self._ask("cache.mget", {"keys": wanted[first : first + 1_000]}, changes=False)
-            hits = (each for each in answer["items"] if each["hit"])
-            found |= {each["key"].removeprefix(self._prefix): from_stored(each["val"]) for each in hits}
-        return found
+        for first in range(0, len(names), READ_TOGETHER_MAX):
+            found |= await self._read(names[first : first + READ_TOGETHER_MAX])
+        if dict in map(type, found.values()):
+            found = {name: from_stored(value) for name, value in found.items()}
+        return {name.removeprefix(prefix): value for name, value in found.items()} if prefix else found
+
+    async def _read(self, names: list[str]) -> dict[str, Any]:
+        try:
+            answer = await self._ask("cache.mget", {"keys": names, "only_values": True}, changes=False)
+        except Refused as error:
+            # The nodes of 0.4.0 have only the long form.
+            if not error.detail.startswith(UNKNOWN_FIELD):
+                raise
+            answer = await self._ask("cache.mget", {"keys": names}, changes=False)
+            return {each["key"]: each["val"] for each in answer["items"] if each["hit"]}
+        return cast("dict[str, Any]", answer["values"])
 
     async def put(
         self,

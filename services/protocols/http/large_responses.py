@@ -77,4 +77,6 @@ def _without_values(answer: Any, values: list[memoryview]) -> Any:
         return Raw(_PLACE)
     if isinstance(answer, Struct):
         return replace(answer, **{name: _without_values(each, values) for name, each in asdict(answer).items()})
+    if isinstance(answer, dict):
+        return {name: _without_values(each, values) for name, each in answer.items()}
     return [_without_values(each, values) for each in answer] if isinstance(answer, list) else answer

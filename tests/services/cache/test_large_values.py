@@ -51,6 +51,8 @@ async def test_every_read_returns_a_large_value(cluster):
         assert (await cluster.get("/cache/read?key=a", node))["value"]["value"] == [VALUE]
     read = await cluster.post("/cache/mget", {"keys": ["b", KEY, "none", "a"]}, "node3")
     assert [1, VALUE, None, [VALUE]] == [item["val"] for item in read["items"]]
+    read = await cluster.post("/cache/mget", {"keys": ["b", KEY, "none", "a"], "only_values": True})
+    assert {"b": 1, KEY: VALUE, "a": [VALUE]} == read["values"]
     contexts = cluster.hosts.values()
     await eventually(lambda: not any(each.large_requests.used or each.large_responses.used for each in contexts))
 

@@ -132,6 +132,25 @@ async def test_mput_and_mget_take_one_entry_each(cluster):
     assert cluster.log.index == 2
 
 
+@pytest.mark.parametrize("node", NODES)
+async def test_mget_with_only_values_omits_the_missing_keys(cluster, node):
+    await cluster.post("/cache/mput", {"items": [{"key": "a", "val": None}, {"key": "é", "val": [2]}]})
+    metrics = cluster.hosts[node].metrics
+
+    for _ in range(2):
+        read = await cluster.post("/cache/mget", {"keys": ["é", "none", "a", "é"], "only_values": True}, node)
+        assert read == {"ok": True, "values": {"é": [2], "a": None}} and [*read["values"]] == ["é", "a"]
+
+    assert (metrics.cache_hit_total.labels().value, metrics.cache_miss_total.labels().value) == (4, 2)
+
+
+@pytest.mark.parametrize("key", ["", "a\nb", "x" * 70_000, "é" * 40_000], ids=["empty", "control", "long", "utf8"])
+async def test_mget_checks_each_key(cluster, key):
+    refused = await cluster.post("/cache/mget", {"keys": ["a", key, "other"]}, status=400)
+
+    assert "`keys" in refused["detail"]
+
+
 async def test_a_read_ignores_the_idempotency_key(cluster):
     """A client that sends the same key with every request must not get old values."""
     headers = {"Idempotency-Key": "once"}

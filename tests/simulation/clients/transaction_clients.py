@@ -269,6 +269,9 @@ class TransactionClient(RedisCacheClient):
     async def _read_http(self, path: str, keys: list[str]) -> list[Step]:
         if path == "/cache/get":
             return [_read_of(keys[0], (await self.ask(path, {"key": keys[0]})).get("val"))]
+        if path == "/cache/mget" and len(keys) % 2:
+            values = (await self.ask(path, {"keys": keys, "only_values": True}))["values"]
+            return [_read_of(key, values.get(key)) for key in dict.fromkeys(keys)]
         if path == "/cache/mget":
             items = (await self.ask(path, {"keys": list(dict.fromkeys(keys))}))["items"]
             return [_read_of(item["key"], item.get("val")) for item in items]
