@@ -35,8 +35,9 @@ def with_dependencies(name: str, *, resolution: str) -> list[Command]:
     venv = f"build/{name}"
     adapters = [f"tests/library/frameworks/test_{name}.py" for name in ("celery", "taskiq")]
     extras = "certs,celery,dogpile,opentelemetry,reload,taskiq"
-    # Each version of OpenTelemetry's SDK needs the same version of its API.
-    wanted = f"-r pyproject.toml -r clients/python/pyproject.toml --extra {extras} opentelemetry-sdk>=1.27"
+    # The tests of the middleware need these. Each version of OpenTelemetry's SDK needs the same version of its API.
+    sdks = "opentelemetry-sdk>=1.27 sentry-sdk>=2.20"
+    wanted = f"-r pyproject.toml -r clients/python/pyproject.toml --extra {extras} {sdks}"
     return [
         make(f"VENV={venv} {venv}/.installed-test"),
         module(f"uv pip install --python {venv} --upgrade --only-binary :all: --resolution {resolution} {wanted}"),

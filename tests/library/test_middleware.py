@@ -9,8 +9,11 @@ import pytest
 import mufakat
 from mufakat import _hooks
 from mufakat.middleware import Middleware
+from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import ScriptedNode
 from tests.library.senders import both_clients
+from tests.released import NEWEST
+from tests.released.checkout import released_node
 
 pytestmark = both_clients
 
@@ -135,6 +138,27 @@ async def test_refused_headers_are_left_out_under_the_same_key(scripted, status,
     assert {"queue": "q", "payload": 7} == second.body
     assert first.options["idempotency_key"] == second.options["idempotency_key"]
     assert is_logged == ("without the headers" in caplog.text)
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+async def test_a_node_of_the_last_release_gets_each_message_once(connect, tmp_path, caplog):
+    with released_node(NEWEST, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
+        address, middleware = f"http://127.0.0.1:{node.port}", [Recording([], x=1)]
+        client = connect(address, middleware=middleware)
+        queue = client.queue("q", type=int)
+        for _ in range(2):
+            await queue.send(1, key="once")
+        await queue.send_many([2])
+        await client.send_all([queue.draft(3, group="a", dedup_id="b")])
+        await client.close()
+        async with mufakat.connect(address, middleware=middleware) as mk:
+            first, *others = await mk.queue("q").take_many(10)
+            assert await first.ack(then=[queue.draft(4)])
+            others += await mk.queue("q").take_many(10)
+
+    assert [1, 2, 3, 4] == [each.payload for each in (first, *others)]
+    assert "middleware" not in caplog.text
 
 
 async def test_a_client_without_middleware_runs_none_of_its_code(scripted, monkeypatch):

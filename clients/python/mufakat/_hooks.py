@@ -19,6 +19,7 @@ from ._encoding import encode
 from ._values import check_parts
 from .errors import Refused
 
+#: `Calls.ask`, or a function like it.
 Ask = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
 
 #: The field of a new message with the headers of a middleware. They do not count for an idempotency key.
@@ -92,7 +93,7 @@ async def ask_observed(
         else:
             answer = await ask(operation, body)
         if answer.get("ok"):
-            send.ids.extend(map(str, [answer["msg_id"]] if place is None else answer["msg_ids"]))
+            send.ids.extend(map(str, [answer["msg_id"]] if place is None else answer.get("msg_ids", ())))
         return answer
 
 
