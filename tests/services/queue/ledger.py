@@ -496,6 +496,8 @@ class Ledger:
 
     def _is_full(self, name: str) -> bool:
         settings, (count, size) = self.store.queues[name].settings, self._size(name)
+        # The holds and rates of message groups count too.
+        size += self.store.queues[name].rate_bytes(self.driver.version)
         return count >= settings.max_messages or size + MESSAGE_BYTES_MAX > settings.max_bytes
 
     def _has_too_many_dead(self, name: str) -> bool:
