@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import cycle, pairwise
 from math import inf
 from random import Random
 
@@ -57,7 +57,7 @@ class Worker:
     #: `drain` or `cancel`, and its time.
     stop: str = ""
     stopped_s: float = inf
-    has_started: asyncio.Event = field(default_factory=asyncio.Event, repr=False)
+    has_long_job: asyncio.Event = field(default_factory=asyncio.Event, repr=False)
 
 
 @dataclass
@@ -131,7 +131,8 @@ class Story(Middleware):
         job = self.jobs[message.payload]
         step = job.steps[len(job.runs)] if len(job.runs) < len(job.steps) else Step()
         job.runs.append(run := Run(worker, step, message, time.time()))
-        asyncio.get_running_loop().call_soon_threadsafe(worker.has_started.set)
+        if step.work_s > TIMEOUT_S:
+            asyncio.get_running_loop().call_soon_threadsafe(worker.has_long_job.set)
         try:
             yield step
         except asyncio.CancelledError:
@@ -167,18 +168,18 @@ class Story(Middleware):
     # Faults
 
     async def _deploy_again_and_again(self, cluster, kind: str) -> None:
-        while True:
+        for how in cycle(("cancel",) if kind == "block" else ("drain", "cancel")):
             worker, stop = Worker(kind), asyncio.Event()
             serving = asyncio.create_task(self._serve(worker, self.random.sample(cluster.addresses, 3), stop))
             try:
-                await asyncio.sleep(self.random.uniform(1, 4))
-                # Most stops should meet a running job.
-                worker.has_started.clear()
+                await asyncio.sleep(self.random.uniform(0.5, 2))
+                # Most stops should meet a job that outlasts the drain.
+                worker.has_long_job.clear()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(2):
-                        await worker.has_started.wait()
+                    async with asyncio.timeout(5):
+                        await worker.has_long_job.wait()
                 await asyncio.sleep(self.random.uniform(0, 0.5))
-                worker.stop = "cancel" if kind == "block" else self.random.choice(("drain", "cancel"))
+                worker.stop = how
             finally:
                 worker.stopped_s = time.time()
                 stop.set() if worker.stop == "drain" else serving.cancel()

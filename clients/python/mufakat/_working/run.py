@@ -27,7 +27,6 @@ from ..errors import MufakatError
 from ..messages import Consumer
 from . import sigterm
 from .job_runner import JobRunner
-from .job_runner import current_message as current_message
 from .jobs import Jobs
 from .loop_watch import LoopWatch
 
