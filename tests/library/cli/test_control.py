@@ -84,7 +84,7 @@ def test_constants_equal_those_of_the_server():
 
 
 def test_partition_says_when_it_ends_in_the_syntax_of_the_user(site):
-    done = run("partition b b --seconds 90", _MUFAKAT_CALLER="docker compose", MUFAKAT_NODE_ID="a")
+    done = run("partition b b --seconds 1m30s", _MUFAKAT_CALLER="docker compose", MUFAKAT_NODE_ID="a")
 
     assert [("b", {"seconds": 90, "at_next_write": False, "delay_ms": 0})] == site.asked
     assert done.output == (
@@ -129,7 +129,8 @@ def test_the_only_voter_keeps_its_majority(site):
     ("line", "changes", "code", "message"),
     [
         ("partition a x\x1b", {}, 2, "There is no node `x\\u001b`. The nodes are a, b, c."),
-        ("partition a --seconds 3601", {}, 2, "not in the range"),
+        ("partition a --seconds 1h1s", {}, 2, "at most 3600 seconds"),
+        ("partition a --seconds 0", {}, 2, "above 0"),
         ("partition a --delay 150", {}, 2, "at most 2 seconds"),
         ("partition a --delay 1 --at-next-write", {}, 2, "either --delay or --at-next-write"),
         ("partition", {}, 2, "Missing argument"),

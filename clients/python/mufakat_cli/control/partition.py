@@ -26,11 +26,10 @@ DELAY_MS_MAX = 2_000
 @click.option(
     "--seconds",
     "length_seconds",
-    type=click.IntRange(1, PARTITION_SECONDS_MAX),
-    metavar="N",
+    type=Seconds(above=True, most=PARTITION_SECONDS_MAX),
     default=PARTITION_SECONDS_DEFAULT,
     show_default=True,
-    help="The partition ends by itself this many seconds from now.",
+    help="The partition ends by itself after this time, such as 90 or 5m.",
 )
 @click.option("--at-next-write", is_flag=True, help="Begin only when the node next sends a write to a peer.")
 @click.option(
@@ -40,7 +39,7 @@ DELAY_MS_MAX = 2_000
 )
 @with_cluster_and_json
 def command(
-    cluster: Cluster, node_ids: tuple[str, ...], *, length_seconds: int, at_next_write: bool, delay: float | None
+    cluster: Cluster, node_ids: tuple[str, ...], *, length_seconds: float, at_next_write: bool, delay: float | None
 ) -> None:
     """Cut each NODE off from all its peers, while clients still reach it. With --delay, only slow it down.
 
@@ -53,7 +52,7 @@ def command(
 
 
 async def _partition(
-    cluster: Cluster, node_ids: Sequence[str], length_seconds: int, *, at_next_write: bool, delay_ms: int
+    cluster: Cluster, node_ids: Sequence[str], length_seconds: float, *, at_next_write: bool, delay_ms: int
 ) -> None:
     async with Site(cluster.connection_info) as site:
         view = await site.fetch_view()
