@@ -12,7 +12,7 @@ from mufakat_server.common.clock import wall_us
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.incarnation import take_incarnation
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
-from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.home import Cluster, Home, Record
 from mufakat_server.services.tools.launcher.journals import JOURNAL_NAME, check_finished
 from mufakat_server.services.tools.launcher.recovery import restoring
 from mufakat_server.services.tools.launcher.recovery.restoring import abandon_restore, restore_cluster
@@ -254,3 +254,14 @@ def test_the_output_shows_how_to_start_the_cluster(tmp_path, monkeypatch):
     assert told(nothing) == "There is no interrupted restore. Nothing was removed."
     assert done.exit_code == 0, done.output
     assert "Start the cluster: `mufakat up --mode local --topology combined`." in told(done)
+    assert "If it had a port offset, add `--port-offset N`." in told(done)
+
+
+@pytest.mark.parametrize(("offset", "option"), [(0, ""), (700, " --port-offset 700")])
+def test_the_suggested_command_has_the_port_offset_of_the_last_run(tmp_path, monkeypatch, offset, option):
+    monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path))
+    Home(tmp_path).keep(Cluster("", record=Record("local", "combined", offset)))
+
+    done = run("restore", FILES["lock"])
+
+    assert told(done).endswith(f"Start the cluster: `mufakat up --mode local --topology combined{option}`.")

@@ -84,7 +84,16 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "", *, group: s
         remove_journal(home.root)
     if pending:
         echo("The interrupted restore is now finished.")
-    echo(f"Start the cluster: `mufakat up --mode local --topology {topology.name}`.")
+    echo(_start_hint(home, topology))
+
+
+def _start_hint(home: Home, topology: Topology) -> str:
+    command = f"mufakat up --mode local --topology {topology.name}"
+    if (cluster := home.cluster()) is None or cluster.record is None:
+        # A wipe has deleted the options of the last run, or this is a new home.
+        return f"Start the cluster: `{command}`. If it had a port offset, add `--port-offset N`."
+    offset = f" --port-offset {cluster.record.port_offset}" if cluster.record.port_offset else ""
+    return f"Start the cluster: `{command}{offset}`."
 
 
 def _is_resumed_by(pending: Restoring, topology: Topology, backups: Mapping[str, Backup]) -> bool:
