@@ -106,6 +106,8 @@ def backup_command(
             echo(describe_backup(backup))
         if data_dir is not None:
             echo(CAVEAT)
+        where = f"verified: {target}" if isinstance(target, Path) else "was written to standard output."
+        echo(f"The backup is complete and {where}")
 
 
 @contextmanager

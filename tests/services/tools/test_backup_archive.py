@@ -147,6 +147,7 @@ def test_backup_of_a_disk_with_several_groups_goes_to_standard_output(run, archi
     archive.write_bytes(output.out)
     assert [each.head.group for each in verify_all(archive)] == ["lock", "cache"]
     assert b"state of one disk" in output.err
+    assert output.err.endswith(b"The backup is complete and was written to standard output.\n")
 
 
 def test_restore_states_its_effects(run, archive, tmp_path):

@@ -81,6 +81,7 @@ def test_the_output_names_the_node_and_warns_that_only_one_disk_was_read(tmp_pat
         assert f"group lock at index {index}, " in told(result)
         assert f" at {node} by version " in told(result)
         assert "This backup contains the state of one disk. It may lack writes that only other nodes" in told(result)
+        assert told(result).endswith(f"The backup is complete and verified: {tmp_path / 'a.backup'}")
 
 
 def test_a_wrong_group_is_a_usage_error(tmp_path):
