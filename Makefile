@@ -242,7 +242,7 @@ $(DEV): pyproject.toml clients/python/pyproject.toml $(LOCKS)/dev.txt | $(BIN)/p
 	@touch $(RUN) $(TEST) $@
 
 $(BENCH): $(LOCKS)/bench.txt $(DEV)
-	@echo "Installing Locust."
+	@echo "Installing Locust, Dramatiq and SAQ."
 	@$(INSTALL_LOCKED) $(LOCKS)/bench.txt || $(NOT_INSTALLED)
 	@touch $@
 

@@ -1,4 +1,4 @@
-"""Measures the main figures of the docs. It takes about 55 minutes on two processors, which must have no other work.
+"""Measures the main figures of the docs. It takes about 60 minutes on two processors, which must have no other work.
 
     python -m bench [--only dataset] [--seconds 1] [--rounds 5] [--quick]     (`make bench`)
 
@@ -24,6 +24,7 @@ SECTIONS: Mapping[str, Callable[[Section], None]] = {
     "peers": load.measure_peers, "sustained": load.measure_sustained, "scaling": scaling.measure,
     "load": load.measure, "redis": redis.measure, "failover": failover.measure, "memory": memory.measure,
     "dataset": dataset.measure, "library": python.measure_library, "jobs": python.measure_jobs,
+    "workers": python.measure_workers,
 }  # fmt: skip
 #: Only checks that everything runs.
 QUICK = Effort(

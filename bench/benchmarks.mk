@@ -5,7 +5,7 @@
 
 ##@ benchmarks: throughput, latency, memory, comparisons
 
-bench: $(DEV)  ## measure the main figures of the docs (about 55 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
+bench: $(BENCH)  ## measure the main figures of the docs (about 60 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) $(if $(QUICK),--quick)
 
 bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload STREAM=1
@@ -15,7 +15,7 @@ bench-peers: $(DEV)  ## compare with others (needs Go): ONLY=etcd|NATS|Redis|Rab
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(ROWS),--rows "$(ROWS)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
 
-bench-python: $(DEV)  ## compare with redis-py and Celery: ONLY=library|jobs SYSTEM=name RUNS=n SECONDS=n QUEUES=n BASE=commit
+bench-python: $(BENCH)  ## compare with Python peers: ONLY=library|jobs|workers SYSTEM=name RUNS=n SECONDS=n QUEUES=n BASE=commit
 	@$(BIN)/python -m bench.python $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(QUEUES),--queues $(QUEUES)) $(if $(BASE),--base "$(BASE)") \
 		$(if $(SYSTEM),--system "$(SYSTEM)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")

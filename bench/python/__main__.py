@@ -1,9 +1,9 @@
-"""Compares our library with redis-py, and our workers with Celery on Mufakat and on RabbitMQ, and prints the tables.
+"""Compares our library with redis-py, and our workers with Celery, Dramatiq and SAQ, and prints the tables.
 
     python -m bench.python [--only jobs] [--system celery] [--checkout PATH] [--rounds 5]      (`make bench-python`)
     python -m bench.python --base COMMIT [--system celery]      (paired runs of jobs, with one queue)
 
-`make bench ONLY=library` and `make bench ONLY=jobs` also store the results for the docs.
+`make bench` with `ONLY=library`, `jobs` or `workers` also stores the results for the docs.
 """
 
 import argparse
@@ -19,18 +19,24 @@ from bench.sections.python import (
     JOB_SYSTEMS,
     OUR_SYSTEMS,
     WIDTHS,
+    WORKER_SYSTEMS,
     compare_jobs,
     measure_jobs,
     measure_library,
+    measure_workers,
 )
 
-TABLES = {"library": CLIENTS, "jobs": JOB_SYSTEMS}
+TABLES = {"library": CLIENTS, "jobs": JOB_SYSTEMS, "workers": WORKER_SYSTEMS}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.python", description=__doc__.splitlines()[0])
     parser.add_argument("--only", choices=TABLES, help="measure only this table")
-    parser.add_argument("--system", choices=[*CLIENTS, *JOB_SYSTEMS], help="measure only this system")
+    parser.add_argument(
+        "--system",
+        choices=[*dict.fromkeys((*CLIENTS, *JOB_SYSTEMS, *WORKER_SYSTEMS))],
+        help="measure only this system",
+    )
     parser.add_argument("--queues", type=int, nargs="+", default=WIDTHS, help="queues of a worker [%(default)s]")
     parser.add_argument("--base", help="compare the jobs of one queue with this commit, in paired runs")
     options = parse_comparison(parser, Effort().seconds)
@@ -41,7 +47,7 @@ def main() -> int:
         parser.error(f"the systems of {options.only} are {', '.join(TABLES[options.only])}")
     if options.base:
         chosen = [system for system in OUR_SYSTEMS if options.system in (None, system)]
-        if not chosen or options.only == "library":
+        if not chosen or options.only not in (None, "jobs"):
             parser.error(f"--base compares only the jobs of {', '.join(OUR_SYSTEMS)}")
         with temporary_worktree(options.base) as base:
             print(f"\n{compare_jobs(effort, chosen, base, options.checkout)}\n")
@@ -49,6 +55,7 @@ def main() -> int:
     measures: dict[str, Callable[..., None]] = {
         "library": measure_library,
         "jobs": partial(measure_jobs, widths=options.queues),
+        "workers": measure_workers,
     }
     for name, systems in TABLES.items():
         chosen = [system for system in systems if options.system in (None, system)]

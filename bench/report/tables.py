@@ -33,7 +33,7 @@ from bench.scenarios import (
     of_peer,
     scaling_case,
 )
-from bench.sections import dataset
+from bench.sections import dataset, python
 from bench.systems import CONTENDED_LOCK, FEW_WRITES, LOCK_CYCLE, QUEUE_CYCLE, READ, SEND, SHARED_WORKS, WRITE
 
 PAGES = (
@@ -51,7 +51,7 @@ _SUBJECTS = {
     "peers": "short runs and fixed rates against etcd and NATS", "sustained": "long runs", "scaling": "scaling",
     "load": "plain HTTP; Redis and RabbitMQ; CPU time", "redis": "Redis commands", "failover": "leader failures",
     "dataset": "memory and disk; restarts", "memory": "memory per item", "library": "Python cache calls",
-    "jobs": "Python jobs",
+    "jobs": "Python jobs", "workers": "workers against Dramatiq and SAQ",
 }  # fmt: skip
 
 
@@ -191,6 +191,39 @@ def _jobs(results: Results) -> str:
     return _samples("system", results["jobs"].samples)
 
 
+def _workers(results: Results) -> str:
+    if "workers" not in results:
+        return "`make bench ONLY=workers` measures this table."
+    samples = results["workers"].samples
+    suffix, ours = f", {python.PER_SECOND}", python.OUR_WORKER
+    rates = {
+        (jobs, column.removesuffix(suffix)): runs
+        for jobs, row in samples.items()
+        for column, runs in row.items()
+        if column.endswith(suffix)
+    }
+
+    def cells(jobs: str, system: str) -> list[str]:
+        runs, our_runs = rates[jobs, system], rates.get((jobs, ours))
+        ratio = f"{median(our_runs) / median(runs):.2f}" if our_runs and system != ours else ""
+        return [jobs, system, with_range(runs), ratio, number(median(samples[jobs][f"{system}, {python.CPU_US}"]))]
+
+    head = ["concurrent jobs", "system", "handled per second", "our rate / its rate", python.CPU_US]
+    text = table(head, (cells(*each) for each in rates))
+    # The best setup of each side, by the kind of job and by whether it is ours.
+    best: dict[tuple[str, bool], float] = {}
+    for (jobs, system), runs in rates.items():
+        side = jobs.partition(",")[0], system == ours
+        best[side] = max(best.get(side, 0.0), median(runs))
+    ratios = [
+        f"{rate / best[kind, False]:.2f} of its peer's rate with {kind}"
+        for (kind, is_ours), rate in best.items()
+        if is_ours and (kind, False) in best
+    ]
+    summary = f"With the best setup of each system, our worker has {', and '.join(ratios)}."
+    return f"{text}\n\n{_paragraph(summary)}" if ratios else text
+
+
 def _failover(results: Results) -> str:
     section = results["failover"]
     return _samples(f"leader ({section.effort.restarts} runs)", section.samples)
@@ -268,4 +301,5 @@ BLOCKS: Mapping[str, Callable[[Results], str]] = {
     "sustained": lambda results: sustained_table(results["sustained"]),
     "other latency": _other_latency, "redis": _redis, "failover": _failover, "dataset": _dataset,
     "recovery": _recovery, "items": _items, "cpu": _cpu, "library": _library, "jobs": _jobs,
+    "workers": _workers,
 }  # fmt: skip

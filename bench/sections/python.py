@@ -1,4 +1,4 @@
-"""Compares our library with redis-py, and our workers with Celery on Mufakat and on RabbitMQ."""
+"""Compares our library with redis-py, and our workers with Celery, Dramatiq and SAQ."""
 
 import json
 import os
@@ -11,20 +11,25 @@ from importlib.metadata import version
 from pathlib import Path
 from statistics import median, quantiles
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, TypeVar
 
 from redis.utils import HIREDIS_AVAILABLE
 
 from bench.checkout import HERE
 from bench.formats import number, spread, table, with_range
+from bench.python import worker_client
 from bench.python.job_client import Queues
-from bench.python.records import read_starts, wait_handled
+from bench.python.records import STALL_SECONDS_MAX, read_starts, wait_handled
+from bench.python.worker_client import DRAMATIQ, SAQ, Setup
 from bench.results import Effort, Section
 from bench.systems import SEND, WRITE
 from bench.systems.mufakat import ALL_GROUPS, Mufakat, free_addresses, leader_first
 from bench.systems.programs import running
 from bench.systems.rabbitmq import RabbitMQ
+from bench.systems.redis import Redis
 from bench.users import Address
+
+System = TypeVar("System")
 
 NODES = 3
 LIBRARY, REDIS_PY = CLIENTS = ("mufakat", "redis-py")
@@ -37,6 +42,13 @@ WIDTHS = (1, 500)
 BACKLOG_JOBS, PACED_JOBS = 2_000, 200
 #: Additional jobs at the start of these two phases, which are not measured.
 BACKLOG_WARM_UP_JOBS, PACED_WARM_UP_JOBS = 200, 20
+#: The concurrent jobs of a worker beside Dramatiq and SAQ -> its backlog for each second of `Effort.seconds`.
+WORKER_BACKLOGS = {8: 2_000, 64: 6_000}
+#: Dramatiq also runs with this prefetching, because it sleeps whenever it holds as many jobs as it may.
+DRAMATIQ_PREFETCH = 1_000
+WORKER_SYSTEMS = worker_client.SYSTEMS
+OUR_WORKER = "our worker"
+PER_SECOND, CPU_US = "per second", "CPU µs per job"
 
 
 def measure_library(section: Section, clients: Sequence[str] = CLIENTS, checkout: Path = HERE) -> None:
@@ -80,6 +92,38 @@ def measure_jobs(
                     section.add(names[system] + (f", {width:,} queues" if width > 1 else ""), column, value)
             if CELERY_RABBITMQ in systems:
                 rabbitmq.check_quorum_queues(Queues(f"{CELERY_RABBITMQ}-", width).names, NODES)
+
+
+def measure_workers(section: Section, systems: Sequence[str] = WORKER_SYSTEMS, checkout: Path = HERE) -> None:
+    """Adds a row for each kind and number of concurrent jobs, and two columns for each system."""
+    peers = {DRAMATIQ: "Dramatiq", SAQ: "SAQ"}
+    names = {each: OUR_WORKER if each == WORKERS else f"{peers[each]} {version(each)}" for each in systems}
+    setups = [each for each in _worker_setups() if each.system in systems]
+    with ExitStack() as stack:
+        redis = stack.enter_context(Redis(replicated=False).running(1)) if {*peers} & {*systems} else ()
+        ours = stack.enter_context(Mufakat(checkout).running(NODES)) if WORKERS in systems else ()
+        for run, setup in enumerate(_alternating(setups, section.effort.rounds)):
+            host, port = redis[0] if setup.system in peers else leader_first(ours, SEND)[0]
+            url = f"{'redis' if setup.system in peers else 'http'}://{host}:{port}"
+            jobs = max(2 * setup.concurrency, round(WORKER_BACKLOGS[setup.concurrency] * section.effort.seconds))
+            command = _command("worker_client", json.dumps(setup), url, f"run{run}", jobs)
+            seconds_max = STALL_SECONDS_MAX * max(1, section.effort.seconds)
+            subprocess.run([*command, "send"], env=_environ(checkout), cwd=HERE, timeout=seconds_max, check=True)
+            figures = _output([*command, "work"], checkout, seconds_max)
+            row = f"{'`async`' if setup.is_async else 'threads'}, {setup.concurrency}"
+            name = names[setup.system] + (f", prefetching {setup.prefetch:,}" if setup.prefetch else "")
+            section.add(row, f"{name}, {PER_SECOND}", figures["per_second"])
+            section.add(row, f"{name}, {CPU_US}", figures["cpu_us"])
+
+
+def _worker_setups() -> Iterator[Setup]:
+    for concurrency in WORKER_BACKLOGS:
+        yield Setup(WORKERS, False, concurrency)
+        yield Setup(DRAMATIQ, False, concurrency)
+        yield Setup(DRAMATIQ, False, concurrency, DRAMATIQ_PREFETCH)
+    for concurrency in WORKER_BACKLOGS:
+        yield Setup(WORKERS, True, concurrency)
+        yield Setup(SAQ, True, concurrency)
 
 
 def compare_jobs(effort: Effort, systems: Sequence[str], base: Path, checkout: Path = HERE) -> str:
@@ -170,7 +214,7 @@ def _run_jobs(url: str, queues: Queues, seconds: float, checkout: Path) -> dict[
     return figures
 
 
-def _alternating(systems: Sequence[str], rounds: int) -> Iterator[str]:
+def _alternating(systems: Sequence[System], rounds: int) -> Iterator[System]:
     for each in range(rounds):
         for system in reversed(systems) if each % 2 else systems:
             print(f"  run {each + 1} of {rounds}: {system}", flush=True)
@@ -187,5 +231,5 @@ def _environ(checkout: Path) -> dict[str, str]:
     return {**kept, "PYTHONPATH": f"{checkout / 'clients' / 'python'}:{HERE}"}
 
 
-def _output(command: Sequence[str], checkout: Path) -> Any:
-    return json.loads(subprocess.check_output(command, env=_environ(checkout), cwd=HERE))
+def _output(command: Sequence[str], checkout: Path, seconds_max: float | None = None) -> Any:
+    return json.loads(subprocess.check_output(command, env=_environ(checkout), cwd=HERE, timeout=seconds_max))

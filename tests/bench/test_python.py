@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from bench.python import records
+from bench.python.worker_client import Meter, payloads_of
 from bench.report.tables import BLOCKS
 from bench.results import PUBLISHED, read_results
 from bench.sections.python import BACKLOG_WARM_UP_JOBS, PACED_WARM_UP_JOBS, job_figures
@@ -49,3 +50,25 @@ def test_the_ratio_of_the_clients_is_that_of_their_median_rates():
     section = replace(read_results(PUBLISHED)["load"], samples=samples)
 
     assert BLOCKS["library"]({"library": section}).endswith("| get | 30 (10–80) | 60 | 0.50 | 5 | 7 |")
+
+
+def test_a_worker_has_figures_only_if_each_job_was_handled_once():
+    first, second, third = payloads_of(3)
+    meter, repeating = Meter(3), Meter(3)
+
+    assert [None, None] == [meter.add(third), meter.add(first)] == [repeating.add(first), repeating.add(first)]
+    assert meter.add(second)["per_second"] > 0
+    with pytest.raises(ValueError, match="3 jobs were sent, but 2"):
+        repeating.add(third)
+
+
+def test_workers_are_compared_in_each_setup_and_at_their_best():
+    def row(ours, theirs):
+        rates = {"our worker, per second": [ours], "Peer, per second": [theirs]}
+        return {**rates, "our worker, CPU µs per job": [5], "Peer, CPU µs per job": [7]}
+
+    samples = {"threads, 8": row(10, 80), "threads, 64": row(60, 40)}
+    text = BLOCKS["workers"]({"workers": replace(read_results(PUBLISHED)["load"], samples=samples)})
+
+    assert "| threads, 64 | Peer | 40 | 1.50 | 7 |" in text
+    assert text.endswith("our worker has 0.75 of its peer's rate with threads.")
