@@ -84,7 +84,9 @@ def test_exceptions_and_holds_are_set_listed_and_removed(queue):
     queue("set Q --group [b]acme concurrency=3 per_second=100/m")
     queue("pause Q --group late")
     queue("send Q x --group slow")
-    queue(f"nack {queue('receive Q').stdout.split()[0]} --hold group --delay 600")
+    delivery = queue("receive Q").stdout.split()[0]
+    queue(f"nack {delivery} --hold group --delay 600")
+    assert "SNOOZED FOR" in queue(f"peek Q --id {delivery.partition(':')[0]}").stdout
     queue("send Q y --group slow")
 
     assert listed() == [

@@ -476,6 +476,9 @@ def peek_command(cluster: Cluster, msg_id: str | None, limit: int | None, **filt
             headings.insert(-1, heading)
             for row, each in zip(rows, page["messages"], strict=True):
                 row.insert(-1, cell_of(each))
+        if msg_id and "snoozed_s" in page["messages"][0]:
+            headings.insert(-1, "SNOOZED FOR")
+            rows[0].insert(-1, seconds(page["messages"][0]["snoozed_s"]))
         return headings, rows
 
     print_pages(cluster, pages(), "messages", cells_of)
