@@ -31,8 +31,8 @@ AS_PROCESS_1 = ("unshare", "--pid", "--fork")
 def started(node, key, tmp_path):
     """Returns a function that sends messages and starts a program."""
 
-    def start(text, *, before=(), messages=1):
-        (tmp_path / "worker.py").write_text(PROGRAM + textwrap.dedent(text))
+    def start(text, *, before=(), first="", messages=1):
+        (tmp_path / "worker.py").write_text(first + PROGRAM + textwrap.dedent(text))
         with mufakat.sync.connect(node) as client:
             client.queue(key).send_many(range(1, messages + 1))
         return Process(tmp_path, *before, sys.executable, "-u", "worker.py", node, key)
@@ -221,6 +221,36 @@ def test_lock_and_message_of_a_stuck_thread_move_only_after_the_process_has_ende
 
         assert "the program has not exited 5 s after" in output and "finally" in output
         assert (locked.result(), message.delivery, worker.wait(30)) == ((True, output), 1, 143)
+
+
+@pytest.mark.long
+def test_greenlets_drain_and_step_down(started, node, key):
+    text = """
+        mk, leads = mufakat.sync.connect(NODE), threading.Event()
+
+        def lead():
+            while True:
+                with mk.lock(QUEUE, ttl=3_600).lead() as me:
+                    leads.set()
+                    me.sleep_or_lost(3_600)
+
+        @mk.queue(QUEUE).worker
+        def job(_):
+            leads.wait()
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(0.2)
+            print("finished")
+
+        threading.Thread(target=lead).start()
+        with mk:
+            mk.run(stop=threading.Event())
+    """
+    with started(text, first="import gevent.monkey; gevent.monkey.patch_all()") as worker:
+        assert worker.wait(30) == 143
+
+    assert worker.output().splitlines()[1:] == ["finished", "atexit"]
+    with mufakat.sync.connect(node) as client:
+        assert client.lock(key, wait=0).acquire().release()
 
 
 @pytest.mark.long
