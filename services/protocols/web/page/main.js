@@ -72,11 +72,11 @@ function Page() {
       </div>
     </header>
     ${site.nodes.size && !site.needsToken ? html`<${Outdated} site=${site} groups=${groups} />` : null}
-    <main id="main" tabindex="-1">
+    <${Dialogs} site=${site}><main id="main" tabindex="-1">
       ${site.needsToken ? html`<${AskToken} problem=${token ? site.problem : null} onToken=${keepToken} />`
-        : site.nodes.size ? html`<${Limited} site=${site} /><${Dialogs} site=${site}><${View} site=${site} asked=${asked} /><//>`
+        : site.nodes.size ? html`<${Limited} site=${site} /><${View} site=${site} asked=${asked} />`
         : html`<p class=${site.problem ? "problem" : "quiet"} role="status">${site.problem ?? "Connecting…"}</p>`}
-    </main>
+    </main><//>
     <footer>
       <span>${site.greeting ? `Served by ${site.greeting.node}, ${versionsOf(site)} · ` : ""}Times of day are in ${localZone()} · </span>
       <a href="${site.address}/docs">HTTP interface</a>

@@ -47,7 +47,7 @@ export function Action({ id, name, scope, plan, form = {}, isDirect, isDangerous
     onClick=${click}>${name}</button>`;
 }
 
-/** Holds the open dialog of all actions in `children`. */
+/** Holds the open dialog of all actions in `children`. It is outside them, because a phone hides parts of a view. */
 export function Dialogs({ site, children }) {
   const [opened, setOpened] = useState(null);
   const host = useMemo(() => ({ site, open: (action) => setOpened({ ...action, site, key: randomKey() }) }), [site]);
