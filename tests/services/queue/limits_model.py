@@ -49,6 +49,8 @@ class LimitsModel:
         elif isinstance(command, commands.Take):
             return self._judge_deliveries(command, result.get("messages", [result]), store)
         elif isinstance(command, commands.Nack | commands.Reject) and command.hold:
+            if command.msg_id not in self.scopes_by_id:
+                return None
             queue, group = self.scopes_by_id[command.msg_id]
             scope = queue, group if command.hold == "group" else ""
             self.held_until_ms[scope] = max(self.held_until_ms[scope], store.time_ms + command.delay_ms)
