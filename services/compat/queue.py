@@ -83,6 +83,7 @@ STORE = Conversion(
         "garbage",
         "has_more_idle",
         "label_bytes",
+        "last_stamp",
         "moves",
         "popped",
         "queues_due",

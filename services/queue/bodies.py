@@ -17,6 +17,7 @@ from mufakat_server.common.clock import Moment, since_1970_ms
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
 
 from .delivery.queue_sets import QueueSet, Source
+from .inspection.preconditions import AsOf
 from .inspection.queries import STATES, Cursor, parse_cursor
 from .inspection.query_results import StateName
 from .replicated.commands import (
@@ -84,6 +85,7 @@ TraceHeaders = Annotated[
 ]
 #: Null is invalid, so that a client's missing value does not select the whole queue.
 OnlyGroup = Annotated[Name | UnsetType, Meta(description="only this message group")]
+OnlySource = Annotated[Name | UnsetType, Meta(description="only the dead letters that came from this queue")]
 Consumer = Annotated[Name | None, Meta(description="consumer name, shown by peek; default: its address")]
 
 
@@ -285,12 +287,14 @@ class PurgeBody(Struct, forbid_unknown_fields=True):
     state: Annotated[StateName | None, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = None
     group: OnlyGroup = UNSET
     background: InBackground = False
+    as_of: AsOf = UNSET
 
 
 class DeleteBody(Struct, forbid_unknown_fields=True):
     queue: Name
     force: Annotated[bool, Meta(description="delete even if messages are in flight")] = False
     background: InBackground = False
+    as_of: AsOf = UNSET
 
 
 class RedriveBody(Struct, forbid_unknown_fields=True):
@@ -301,6 +305,7 @@ class RedriveBody(Struct, forbid_unknown_fields=True):
     ) = None
     group: OnlyGroup = UNSET
     background: InBackground = False
+    as_of: AsOf = UNSET
 
 
 class SweepsQuery(Struct, forbid_unknown_fields=True):
@@ -314,15 +319,19 @@ class StatsQuery(Struct, forbid_unknown_fields=True):
 
 
 class PeekQuery(Struct, forbid_unknown_fields=True):
-    queue: Name = QUEUE_DEFAULT
+    queue: Annotated[Name | UnsetType, Meta(description="default: `default`, or any queue with `msg_id`")] = UNSET
     state: Annotated[StateName, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = "ready"
     limit: Annotated[int, Meta(ge=1, le=PEEK_MAX)] = 10
     after: Annotated[str, Meta(description="`next` of the previous page")] = ""
     contains: Annotated[
         str, Meta(max_length=SEARCH_TEXT_MAX, description="text that the payload must contain; case-sensitive")
     ] = ""
-    msg_id: Annotated[MsgId | None, Meta(description="show only this message, in any queue and state")] = None
+    msg_id: Annotated[MsgId | None, Meta(description="show only this message, in any state")] = None
     group: OnlyGroup = UNSET
+    source: OnlySource = UNSET
+    search: Annotated[
+        str, Meta(max_length=SEARCH_TEXT_MAX, description="like `contains`, but also finds a failure reason or an id")
+    ] = ""
 
 
 def milliseconds(seconds: float | None) -> int:
@@ -505,6 +514,15 @@ def purge_of(body: PurgeBody, *, name_bytes_max: int) -> Purge:
 def only_group(group: str | UnsetType, name_bytes_max: int) -> str:
     """Validates the message group to which a request is limited. Returns "" if the request names none."""
     return "" if group is UNSET else check_name(group, "group", name_bytes_max, is_new=False)
+
+
+def only_source(source: str | UnsetType, name_bytes_max: int) -> str:
+    """Like `only_group`, for the queue in which the messages became dead letters."""
+    return "" if source is UNSET else check_name(source, "source", name_bytes_max, is_new=False)
+
+
+def queue_of(body: PeekQuery) -> str:
+    return QUEUE_DEFAULT if body.queue is UNSET else body.queue
 
 
 def cursor_after(body: PeekQuery) -> Cursor | None:

@@ -3,12 +3,13 @@
 from collections.abc import Container
 from typing import Annotated, Literal, TypeVar
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, check_name
 
 from .bodies import QUEUE_DEFAULT, Delay, Ttl, Visibility, check_queue, milliseconds
+from .inspection.preconditions import Version
 from .replicated.commands import Configure, ConfigureGroup
 from .replicated.limits import (
     BURST_MAX,
@@ -85,6 +86,9 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
     group: Annotated[Name | None, Meta(description="set an exception for this message group")] = None
     reset: Annotated[bool | None, Meta(description="with `group`: remove its exception and its hold")] = None
     dry_run: Annotated[bool, Meta(description="change nothing, and only report `removes`")] = False
+    if_version: Annotated[
+        Version | UnsetType, Meta(description="the `settings_version` that the queue or the `group` must have")
+    ] = UNSET
 
 
 def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) -> Configure | ConfigureGroup:
@@ -125,6 +129,7 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
         group_per_second=body.group_per_second,
         group_burst=body.group_burst,
         unset=tuple(stored for name, stored in _OPTIONAL.items() if getattr(body, name) == "default"),
+        if_version=body.if_version or "",
     )
 
 
@@ -148,7 +153,7 @@ def _check_limits(body: ConfigBody) -> None:
 
 
 def _configure_group_of(body: ConfigBody, group: str) -> ConfigureGroup:
-    allowed = ("queue", "group", "reset", "dry_run", *(() if body.reset else _OF_A_GROUP))
+    allowed = ("queue", "group", "reset", "dry_run", "if_version", *(() if body.reset else _OF_A_GROUP))
     for name in body.__struct_fields__:
         if name not in allowed and getattr(body, name) is not None:
             other = "reset" if name in _OF_A_GROUP else "group"
@@ -156,6 +161,5 @@ def _configure_group_of(body: ConfigBody, group: str) -> ConfigureGroup:
                 f"The field `{name}` cannot be combined with `{other}`. For one message group, give either `reset`, "
                 "or any of `concurrency`, `per_second`, `burst` and `paused`."
             )
-    return ConfigureGroup(
-        body.queue, group, body.concurrency, body.per_second, body.burst, body.paused, bool(body.reset)
-    )
+    limits = body.concurrency, body.per_second, body.burst
+    return ConfigureGroup(body.queue, group, *limits, body.paused, bool(body.reset), body.if_version or "")

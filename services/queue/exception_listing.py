@@ -10,6 +10,7 @@ from mufakat_server.services.base.api.answers import Answer
 
 from .bodies import QUEUE_DEFAULT
 from .delivery.views import NO_EXCEPTION, exception_of, held_for_s, listed_groups
+from .inspection.preconditions import settings_version
 from .replicated.limits import LIST_MAX
 from .replicated.state import Queue
 
@@ -29,6 +30,7 @@ class ExceptionRow(Struct):
     burst: int | None
     paused: bool
     held_for_s: float | None
+    settings_version: str
 
 
 class Exceptions(Answer, kw_only=True):
@@ -46,5 +48,6 @@ def exceptions_of(queue: Queue | None, query: ExceptionsQuery, now_ms: int) -> E
         own, held_s = exception_of(queue, group), held_for_s(queue, group, now_ms)
         # A hold that has ended is forgotten only by the next log entry.
         if held_s is not None or own != NO_EXCEPTION:
-            rows.append(ExceptionRow(group, own.concurrency, own.per_second, own.burst or None, own.paused, held_s))
+            limits = own.concurrency, own.per_second, own.burst or None
+            rows.append(ExceptionRow(group, *limits, own.paused, held_s, settings_version(queue, group)))
     return Exceptions(exceptions=rows, next=groups[-2] if len(groups) > query.limit else None)

@@ -16,6 +16,7 @@ from .bodies import QUEUE_DEFAULT
 from .delivery import group_views, views
 from .delivery.views import LimitName
 from .inspection import by_group
+from .inspection.preconditions import mark_of, settings_version
 from .replicated.limits import LIST_MAX
 from .replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from .replicated.state import Queue
@@ -59,11 +60,14 @@ class GroupState(Struct, kw_only=True):
 
 
 class GroupStats(GroupState, kw_only=True):
-    """The response to a request with `group`. An unknown group is reported as empty; `exists` refers to the queue."""
+    """The response to a request with `group`. An unknown group is reported as empty; `exists` refers to the queue.
+    `settings_version` is that of the group's exception."""
 
     ok: bool = True
     queue: str
     exists: bool
+    mark: str
+    settings_version: str
 
 
 class LargestGroups(Answer, kw_only=True):
@@ -75,7 +79,8 @@ class LargestGroups(Answer, kw_only=True):
 def stats_of(store: QueueStore, name: str, group: str, now_ms: int) -> GroupStats:
     queue = store.queues.get(name)
     state = _state_of(store, Queue(name) if queue is None else queue, group, now_ms)
-    return GroupStats(queue=name, exists=queue is not None, **asdict(state))
+    mark, version = mark_of(store), settings_version(queue, group)
+    return GroupStats(queue=name, exists=queue is not None, mark=mark, settings_version=version, **asdict(state))
 
 
 async def largest_of(store: QueueStore, query: GroupsQuery, now_ms: int) -> LargestGroups:

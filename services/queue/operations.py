@@ -28,7 +28,7 @@ from mufakat_server.services.base.api.operation import (
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.versions import since
 
-from . import GROUP, bodies, listing
+from . import GROUP, bodies, listing, message_listing
 from .answers import (
     Acknowledged,
     AcknowledgedMany,
@@ -53,18 +53,15 @@ from .answers import (
     Rejected,
     Stats,
     deliveries_of,
-    peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
 from .delivery.queue_sets import Source
 from .exception_listing import Exceptions, ExceptionsQuery, exceptions_of
 from .group_listing import GroupsQuery, GroupStats, LargestGroups, largest_of, stats_of
 from .inspection import queries
-from .inspection.query_results import PeekResult
+from .inspection.preconditions import Changed, mark_of, settings_version
 from .local.consuming import can_send, consume, count_deliveries, dequeue_of
 from .local.growth import check_declaration, fit_reason
-from .local.loading import unreadable_error
-from .local.parts import local_queues
 from .local.retention import configure_audited, preview
 from .local.sending import send
 from .local.subscribing import DeliveryCommand, attach_delivery, subscribe, update_unacked
@@ -365,7 +362,7 @@ async def cancel(call: Call[QueueMachine], body: bodies.CancelBody) -> Cancelled
     refuses=WRITE,
     example={"queue": "jobs", "max_deliveries": 5},
 )
-async def config(call: Call[QueueMachine], body: ConfigBody) -> Configured | NotKept:
+async def config(call: Call[QueueMachine], body: ConfigBody) -> Configured | Changed | NotKept:
     """Change the settings of a queue.
 
     Omitted settings do not change. A lower TTL or dead-letter limit also applies to existing messages, and `removes`
@@ -378,9 +375,9 @@ async def config(call: Call[QueueMachine], body: ConfigBody) -> Configured | Not
         return Configured(removes=removals or UNSET)
     await check_declaration(call, command, asked=command)
     if isinstance(command, commands.ConfigureGroup):
-        return done_of(await call.replicate(command), Configured)
+        return to_answer(await call.replicate(command), Configured, Changed)
     result, removals = await configure_audited(call, command, call.replicate, "queue.config", body)
-    answer = done_of(result, Configured)
+    answer = to_answer(result, Configured, Changed)
     if isinstance(answer, Configured):
         answer.removes = removals or UNSET
     return answer
@@ -402,7 +399,9 @@ async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats | Gr
     if group:
         return stats_of(machine.store, body.queue, group, node.cluster_time_ms())
     shown = queries.Shown.under(machine.limits, node.machine.version)
-    return msgspec.convert(queries.describe(machine.store, body.queue, node.cluster_time_ms(), shown), Stats)
+    described = queries.describe(machine.store, body.queue, node.cluster_time_ms(), shown)
+    version = settings_version(machine.store.queues.get(body.queue))
+    return msgspec.convert({**described, "mark": mark_of(machine.store), "settings_version": version}, Stats)
 
 
 @queue.answers("queue.groups", get("/queue/groups"), names=fields("queue"), refuses=READ, example={"queue": "jobs"})
@@ -441,48 +440,28 @@ async def activity(call: Call[QueueMachine], body: listing.ActivityQuery) -> Act
 @queue.answers(
     "queue.peek",
     get("/queue/peek"),
-    names=messages_in(lambda body: (body.msg_id or "",), queues=lambda body: () if body.msg_id else (body.queue,)),
+    names=messages_in(
+        lambda body: (body.msg_id or "",), queues=lambda body: () if body.msg_id else (bodies.queue_of(body),)
+    ),
     refuses=READ,
     example={"queue": "jobs", "state": "dead"},
 )
 async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
     """Show messages without delivering them.
 
-    You can page through a state or a `group`, search the payloads for a text, or look up one message by its id.
+    You can page through a state, a `group` or a `source`, search for a text, or look up one message by its id. If
+    `search` is the id of a listed message, the first page begins with it, in addition to `limit` others.
     """
+    return await message_listing.page_of(call, body)
+
+
+@queue.answers(
+    "queue.sources", get("/queue/sources"), names=fields("queue"), refuses=READ, example={"queue": "letters"}
+)
+async def sources(call: Call[QueueMachine], body: message_listing.SourcesQuery) -> message_listing.Sources:
+    """List the queues whose dead letters are in a dead-letter queue."""
     check_queue_name(call, body.queue)
-    after, group = bodies.cursor_after(body), bodies.only_group(body.group, call.context.settings.name_bytes_max)
-    machine = await call.linearizable()
-    now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
-    version = call.node().machine.version
-    if body.msg_id is not None:
-        found = queries.find(
-            machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms, version=version
-        )
-        if found is None or group not in ("", found["messages"][0].get("group")):
-            return Peeked(queue=body.queue, state=None, messages=[], next=None)
-        await _load_peeked(call, found)
-        return Peeked(queue=found["queue"], state=found["state"], messages=peeked_of(found["messages"]), next=None)
-    page = queries.peek(
-        machine.store,
-        body.queue,
-        body.state,
-        body.limit,
-        now_ms,
-        after,
-        body.contains,
-        wall_ms=wall_ms,
-        version=version,
-        group=group,
-    )
-    await _load_peeked(call, page)
-    page = queries.matching(page, body.limit, body.contains)
-    return Peeked(queue=body.queue, state=body.state, messages=peeked_of(page["messages"]), next=page["next"])
-
-
-async def _load_peeked(call: Call[QueueMachine], page: PeekResult) -> None:
-    if unreadable := await local_queues(call.context).loader.complete(page["messages"]):
-        raise unreadable_error(unreadable[0], "This page cannot be shown.")
+    return message_listing.sources_of((await call.linearizable()).store, body)
 
 
 def check_queue_name(call: Call[QueueMachine], name: str) -> None:

@@ -88,6 +88,7 @@ REQUESTS = {
     "queue.redrive": ("admin", {"queue": "@q"}),
     "queue.purge": ("admin", {"queue": "@q"}),
     "queue.delete": ("admin", {"queue": "@q"}),
+    "queue.sources": ("reader", {"queue": "@q"}),
     "queue.groups": ("reader", {"queue": "@q"}),
     "queue.exceptions": ("reader", {"queue": "@q"}),
     "queue.stats": ("reader", {"queue": "@q"}),

@@ -172,8 +172,12 @@ WAITING_GROUPS_SINCE = 21
 # Version 22. Queue: `Nack.snooze`, `Cancel.queue`.
 #: Queue: a delivery reports its message group, the age of its message, and whether it is the last attempt.
 DELIVERY_FACTS_SINCE = 22
-
-# Lock: `ForceRelease.max_token`. Cache: `EditLine`.
+# Lock: `ForceRelease.max_token`. Cache: `EditLine`. Queue: `StartSweep.as_of`, `Move.as_of`, `Move.source`;
+# `if_version` of `Configure`, `ConfigureGroup` and `Unschedule`.
+#: Queue: a message gets a stamp in each new state except in flight, and a queue records its last arrival.
+MARKS_SINCE = 22
+#: Queue: a new move takes only messages in its scope. Before, it also takes newer ones that are ahead of them.
+WALK_SINCE = 22
 
 
 class UnknownCommand(ValueError):

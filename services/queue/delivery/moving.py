@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from mufakat_server.raft.state_machine import ApplyContext
 
 from ..moves.scope import MoveScope
-from ..replicated.messages import Message
+from ..replicated.messages import READY, Message
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .lanes import Found
@@ -56,6 +56,22 @@ def first_of_waiting_groups(store: QueueStore, queue: Queue, scope: MoveScope) -
         scope.waiting_groups.pop_first()
         store.expiry_budget -= 1
     return None
+
+
+def waiting_after(queue: Queue, name: str, after: int) -> Iterator[tuple[int, int]]:
+    """Yields the position and id of each held-up message after a position. For one group, also of its active one."""
+    if (groups := queue.groups) is not None:
+        for position in groups.positions(name, after) if name else groups.waiting.after(after):
+            yield position, groups.id_at(position)
+
+
+def first_unless_blocked(store: QueueStore, queue: Queue, name: str) -> int | None:
+    """Returns the first id of a group that has a ready message, or None if the group's order allows no move now."""
+    groups = queue.groups
+    assert groups is not None, name
+    first_id = groups.id_at(next(groups.positions(name)))
+    is_busy = groups.in_progress(name) or store.messages[first_id].state != READY
+    return None if is_busy and store.dispatcher.limiter.is_ordered(queue, name) else first_id
 
 
 def is_blocked(store: QueueStore, queue: Queue) -> bool:

@@ -25,7 +25,7 @@ from ..admission.dead_letters import fullest
 from ..delivery import group_views, views
 from ..delivery.views import HELD_UP, LimitName
 from ..replicated.limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
-from ..replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
+from ..replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, NO_DETAILS, Details, Failure, Message
 from ..replicated.state import Queue, QueueSettings, iter_sorted
 from ..replicated.store import QueueStore
 from . import by_group
@@ -269,11 +269,13 @@ def peek(
     wall_ms: int,
     version: int = KNOWN,
     group: str = "",
+    source: str = "",
+    in_reasons: bool = False,
 ) -> PeekResult:
-    """Returns one page of the messages in `state` that have the text `contains` in their payload.
+    """Returns one page of the messages in `state` that have the text `contains` in their payload. With `in_reasons`,
+    the text may also be in the reason of their last failure.
 
-    `next` is the cursor for the next page, or None on the last page. With `contains` or `group`, any page may be
-    empty.
+    `next` is the cursor for the next page, or None on the last page. With a filter, any page may be empty.
     A search lists all messages whose payload is on disk. Load these payloads, and then call `matching`.
     """
     queue = store.queues.get(name)
@@ -293,10 +295,15 @@ def peek(
         if group and message is not None and (message.group != group or STATES[message.state] != state):
             continue
         if message is not None and not _is_expired(store, message, now_ms, version):
+            details = message.details or NO_DETAILS
+            if source not in ("", details.source):
+                continue
             size += message.content_bytes
             if isinstance(message.payload, PayloadRef):
                 unchecked += bool(contains)
-            elif not any(map(message.payload.__contains__, needles)):
+            elif not any(map(message.payload.__contains__, needles)) and not (
+                in_reasons and details.failure is not None and contains in _reason_of(details.failure)
+            ):
                 continue
             messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms, version))
             cursors.append(cursor)
@@ -305,7 +312,7 @@ def peek(
     return page
 
 
-def matching(page: PeekResult, limit: int, contains: str) -> PeekResult:
+def matching(page: PeekResult, limit: int, contains: str, *, in_reasons: bool = False) -> PeekResult:
     """Finishes a search whose payloads were loaded after `peek`."""
     if "cursors" not in page:
         return page
@@ -313,7 +320,8 @@ def matching(page: PeekResult, limit: int, contains: str) -> PeekResult:
     found = [
         (message, cursor)
         for message, cursor in zip(page["messages"], page["cursors"], strict=True)
-        if isinstance(payload := message["payload"], bytes) and any(map(payload.__contains__, needles))
+        if (isinstance(payload := message["payload"], bytes) and any(map(payload.__contains__, needles)))
+        or (in_reasons and "failed" in message and contains in (message["failed"]["reason"] or ""))
     ]
     cursor = found[limit - 1][1] if len(found) > limit else page["next"]
     return {"messages": [message for message, _ in found[:limit]], "next": cursor}
@@ -411,5 +419,9 @@ def _add_details(shown: MessageResult, details: Details, now_ms: int) -> None:
             "ago_s": max(0, now_ms - failure.at_ms) / 1000,
             "consumer": failure.consumer or None,
             "node": failure.node or None,
-            "reason": failure.reason or (TIMED_OUT if failure.is_late else None),
+            "reason": _reason_of(failure) or None,
         }
+
+
+def _reason_of(failure: Failure) -> str:
+    return failure.reason or (TIMED_OUT if failure.is_late else "")

@@ -24,7 +24,7 @@ class Move(Command[MoveResult], frozen=True):
     OP = "move"
     DESCRIPTION = Description("queue.move", "queue")
     SINCE = 7
-    FIELDS_SINCE: ClassVar = {"group": 21}
+    FIELDS_SINCE: ClassVar = {"group": 21, "source": 22, "as_of": 22}
     queue: str
     #: The target queue. If empty, each message returns to the queue in which it became a dead letter.
     to: str
@@ -34,6 +34,10 @@ class Move(Command[MoveResult], frozen=True):
     began_ms: int
     #: If not empty, only this message group is moved.
     group: str = ""
+    #: If not empty, only the messages that became dead letters in this queue are moved.
+    source: str = ""
+    #: The fields of a `Mark`. If not empty, only the messages that were already ready then are moved.
+    as_of: tuple[int, ...] = ()
 
 
 class Step(NamedTuple):

@@ -13,7 +13,8 @@ from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Names, Operations, fields, get, post
 
 from .. import GROUP
-from ..bodies import OnlyGroup, check_queue, message_id_of, only_group
+from ..bodies import OnlyGroup, OnlySource, check_queue, message_id_of, only_group, only_source
+from ..inspection.preconditions import AsOf, Changed, parse_mark
 from ..local.growth import check_declaration
 from ..operations import check_queue_name
 from ..ownership import check_move
@@ -33,7 +34,7 @@ queue = Operations(GROUP)
 
 
 class MoveBegun(Answer, kw_only=True):
-    """The move has started. `count` is the number of messages to move."""
+    """The move has started. `count` is the number of messages to move, or an upper bound with `source` or `as_of`."""
 
     move_id: str
     count: int
@@ -67,7 +68,7 @@ class Move(Struct, kw_only=True):
     to: str | None
     per_second: int | None
     began: Moment
-    #: Number of ready messages at the start of the move, plus those that have overtaken one of them.
+    #: Number of messages to move. With `source` or `as_of`, it is an upper bound until the move has completed.
     count: int
     moved: int
     state: MoveState
@@ -76,6 +77,7 @@ class Move(Struct, kw_only=True):
     #: True while a running move waits for a message group whose first message is in flight or delayed.
     blocked: bool | UnsetType = UNSET
     group: str | UnsetType = UNSET
+    source: str | UnsetType = UNSET
 
 
 class Moves(Answer, kw_only=True):
@@ -93,6 +95,8 @@ class MoveBody(Struct, forbid_unknown_fields=True):
         Annotated[int, Meta(ge=1, le=PER_SECOND_MAX)] | None, Meta(description="rate limit; default: no limit")
     ] = None
     group: OnlyGroup = UNSET
+    source: OnlySource = UNSET
+    as_of: AsOf = UNSET
 
 
 class MovesQuery(Struct, forbid_unknown_fields=True):
@@ -106,11 +110,10 @@ class CancelMoveBody(Struct, forbid_unknown_fields=True):
 @queue.answers(
     "queue.move", post("/queue/move"), names=fields("queue", "to"), refuses=WRITE, right="admin", example=_BACK
 )
-async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay | NotKept:
-    """Start moving the ready messages of a queue, or of one `group`, to another queue.
+async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay | Changed | NotKept:
+    """Start moving the ready messages of a queue, or of one `group` or `source`, to another queue.
 
-    The move runs in the background. It waits for blocked message groups. Later messages are moved only if they
-    get ahead of the earlier ones.
+    The move runs in the background. It waits for blocked message groups. Later messages are not moved.
     """
     check_queue_name(call, body.queue)
     if body.to is not None:
@@ -119,11 +122,15 @@ async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay
         raise bad_request("The field `to` must differ from `queue`.")
     group = only_group(body.group, call.context.settings.name_bytes_max)
     now_ms = call.context.host_state.wall_clock.now_ms()
-    command = commands.Move(body.queue, body.to or "", body.per_second or 0, now_ms, group)
+    source, as_of = only_source(body.source, call.context.settings.name_bytes_max), parse_mark(body.as_of)
+    command = commands.Move(body.queue, body.to or "", body.per_second or 0, now_ms, group, source, as_of)
     if command.to:
         # A move creates its target queue.
         await check_declaration(call, Configure(command.to), asked=command)
-    return to_answer(await call.replicate(command), MoveBegun, UnderWay)
+    result = await call.replicate(command)
+    if result.get("reason") == "changed":
+        return to_answer(result, MoveBegun, Changed)
+    return to_answer(result, MoveBegun, UnderWay)
 
 
 @queue.answers("queue.moves", get("/queue/moves"), names=fields("queue"), refuses=READ, example={"queue": "letters"})
@@ -165,4 +172,5 @@ def _shown(store: QueueStore, known: MoveRecord) -> Move:
         trouble=known.trouble or UNSET,
         blocked=is_blocked(store, known) or UNSET,
         group=spec.group or UNSET,
+        source=spec.source or UNSET,
     )

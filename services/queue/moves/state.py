@@ -100,7 +100,8 @@ class Moves:
         for each in moves:
             # Older releases must be able to read the moves of their log versions.
             said, *fields = astuple(each) if each.has_scope else astuple(each)[:-1]
-            yield ["move", astuple(said) if said.group else astuple(said)[:-1], *fields]
+            omitted = 0 if said.source or said.as_of else 2 if said.group else 3
+            yield ["move", astuple(said)[: len(said.__struct_fields__) - omitted], *fields]
 
     def restore(self, record: list[Any]) -> None:
         match record:

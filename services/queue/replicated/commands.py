@@ -335,6 +335,7 @@ class Configure(Command[CommandResult], frozen=True):
         "max_dead": 1, "max_dead_bytes": 1, "dead_ttl_ms": 1, "retry_ms": 7, "retry_factor": 7, "retry_ms_max": 7,
         "dedup_window_ms": 7, "dead_letter_queue": 7, "labels": 7, "begins": 7, "concurrency": 18, "per_second": 18,
         "burst": 18, "group_concurrency": 18, "group_per_second": 18, "group_burst": 18, "unset": 19,
+        "if_version": 22,
     }  # fmt: skip
     queue: str
     visibility_ms: int | None = None
@@ -364,6 +365,8 @@ class Configure(Command[CommandResult], frozen=True):
     group_burst: int | None = None
     #: The settings that return to their default. See `state.OPTIONAL` for their names.
     unset: tuple[str, ...] = ()
+    #: If not empty, the `preconditions.settings_version` that the queue must have.
+    if_version: str = ""
 
 
 class ConfigureGroup(Command[CommandResult], frozen=True):
@@ -372,6 +375,7 @@ class ConfigureGroup(Command[CommandResult], frozen=True):
     OP = "config_group"
     DESCRIPTION = Description("queue.config", "queue")
     SINCE = 18
+    FIELDS_SINCE: ClassVar = {"if_version": 22}
     queue: str
     group: str
     concurrency: int | None = None
@@ -381,6 +385,8 @@ class ConfigureGroup(Command[CommandResult], frozen=True):
     paused: bool | None = None
     #: Removes the exception, and ends a hold.
     reset: bool = False
+    #: As in `Configure`, for the exception.
+    if_version: str = ""
 
 
 class ChangeDelay(Command[SweepResult], frozen=True):

@@ -8,6 +8,7 @@ from mufakat_server.services.base.replicated.versions import MAKING_ROOM_SINCE
 
 from ..admission.capacity import Capacity
 from ..delivery.views import NO_EXCEPTION, QUEUE, exception_of
+from ..inspection.preconditions import settings_version
 from .commands import Configure, ConfigureGroup
 from .state import merged
 from .store import QueueStore
@@ -15,6 +16,8 @@ from .store import QueueStore
 
 def configure(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Configure) -> CommandResult:
     known = store.queues.get(command.queue)
+    if command.if_version and command.if_version != settings_version(known):
+        return {"ok": False, "reason": "changed"}
     if command.begins is not None and command.begins is (known is not None):
         return {"ok": False, "reason": "exists" if command.begins else "queue_gone"}
     names = {command.queue, command.dead_letter_queue or command.queue}
@@ -38,6 +41,8 @@ def configure(store: QueueStore, capacity: Capacity, context: ApplyContext, comm
 
 def configure_group(store: QueueStore, capacity: Capacity, command: ConfigureGroup) -> CommandResult:
     known, group = store.queues.get(command.queue), command.group
+    if command.if_version and command.if_version != settings_version(known, group):
+        return {"ok": False, "reason": "changed"}
     before = NO_EXCEPTION if known is None else exception_of(known, group)
     changes = {name: value for name in before.__struct_fields__ if (value := getattr(command, name)) is not None}
     exception = NO_EXCEPTION if command.reset else replace(before, **changes)

@@ -137,6 +137,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     is_dead_letter: bool | None = None
     #: The time of the first snooze or hold since the last failed attempt, or 0.
     snoozed_ms: int = 0
+    #: Orders the message's last change of its queue or state among all such changes (`inspection.preconditions`).
+    stamp: int = 0
 
     @property
     def reserved_id(self) -> str:
@@ -270,6 +272,10 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def serial(self, message_id: int) -> int:
         """Returns the number that decides whether a purge, redrive or delete affects the message."""
         return message_id if self.details is None else self.details.serial or message_id
+
+    def is_stamped_after(self, stamp: int | None) -> bool:
+        """Returns True if the message has entered its queue or state after `stamp`. None stands for the present."""
+        return stamp is not None and self.details is not None and self.details.stamp > stamp
 
     def moved(
         self, state: int, due_ms: int, receipt: int, deliveries: int, consumer: Consumer | None = None

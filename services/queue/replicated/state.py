@@ -217,6 +217,8 @@ class QueueCounters(msgspec.Struct):
     moved: int = 0
     #: Due times of schedules that enqueued nothing, because an earlier message still reserved their `dedup_id`.
     skipped_runs: int = 0
+    #: Not a total: `next_id + last_stamp` of the store after the last arrival, from log version `MARKS_SINCE` on.
+    last_arrival: int = 0
 
 
 def iter_sorted(heap: list[int]) -> Iterator[int]:

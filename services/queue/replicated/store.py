@@ -17,6 +17,7 @@ from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import (
     AGES_SINCE,
     HASHED_IDS_SINCE,
+    MARKS_SINCE,
     REQUEUE_SINCE,
     USE_ORDER_SINCE,
 )
@@ -70,6 +71,8 @@ class QueueStore:
         self.next_id = 1
         #: The receipt of the next delivery. It never decreases.
         self.next_receipt = 1
+        #: The highest `Details.stamp` so far.
+        self.last_stamp = 0
         #: The part of `bytes` that dead letters take.
         self.dead_bytes = 0
         #: `(source, queue)` -> number of messages in `queue` that failed in `source`. Derived from the messages.
@@ -127,6 +130,8 @@ class QueueStore:
         queue.bytes += size
         self.bytes += size
         queue.counters.enqueued += 1
+        if context.version >= MARKS_SINCE:
+            queue.counters.last_arrival = self.next_id + self.last_stamp
         if queue.settings.message_ttl_ms:
             self.changed_queues[queue] = None
         if message.due_ms or message.expires_ms:
@@ -158,6 +163,8 @@ class QueueStore:
         moved = new_message(to.name, enqueued_ms, message.payload, message.priority, 0, ttl_ms, kept)
         if message_id < self.sweeps.scopes.get(to.name, NO_SCOPE).before_id:
             moved = self._spared(moved)
+        if context.version >= MARKS_SINCE:
+            moved = self._stamped(moved)
         self.add_one(context, to, moved, message_id)
 
     def add(
@@ -191,6 +198,8 @@ class QueueStore:
         queue.bytes += size
         self.bytes += size
         queue.counters.enqueued += len(ids)
+        if ids and context.version >= MARKS_SINCE:
+            queue.counters.last_arrival = self.next_id + self.last_stamp
         if queue.settings.message_ttl_ms:
             self.changed_queues[queue] = None
         for message_id, message in zip(ids, messages, strict=True):
@@ -218,6 +227,8 @@ class QueueStore:
             stays_purged = scope.purges(message_id, old) and scope.purges(message_id, new)
             if new.serial(message_id) < scope.before_id and not stays_purged:
                 new = self._spared(new)
+        if new.state != IN_FLIGHT and new.state != old.state and self.version >= MARKS_SINCE:
+            new = self._stamped(new)
         if (old.due_ms or old.expires_ms) and (deadline_ms := old.deadline_ms):
             self.calendar.clear(message_id, deadline_ms)
         if old.due_ms > DATED_MS:
@@ -300,6 +311,11 @@ class QueueStore:
         """Returns the message with a new serial, so that the running sweeps skip it."""
         self.next_id += 1
         return message.with_details(serial=self.next_id - 1)
+
+    def _stamped(self, message: Message) -> Message:
+        """Returns the message with a new stamp, so that all earlier marks exclude it."""
+        self.last_stamp += 1
+        return message.with_details(stamp=self.last_stamp)
 
     def is_purged(self, message_id: int, message: Message) -> bool:
         """Returns True if a running purge includes the message, but has not removed it yet."""

@@ -62,6 +62,8 @@ def _check_limits(store: QueueStore, before: Scheduled | None, after: Scheduled)
 
 def unschedule(store: QueueStore, command: Unschedule) -> UnscheduleResult:
     if (before := store.schedules.get(command.name)) is not None:
+        if command.if_version and command.if_version != before.version:
+            return {"ok": False, "reason": "changed"}
         store.count_source(before.said.queue, -1)
     return {"ok": True, "deleted": store.schedules.remove(command.name)}
 

@@ -2,13 +2,14 @@
 
 from typing import Annotated, ClassVar, Literal
 
-from msgspec import Meta, Raw, Struct
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 from msgspec.structs import replace
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
 
 from ..bodies import Delay, MessageGroup, Priority, Ttl, milliseconds, plain_payload
+from ..inspection.preconditions import Version
 from ..replicated.limits import DELAY_MS_MAX
 from .commands import Missed, Schedule
 from .due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
@@ -48,6 +49,7 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
 
 class UnscheduleBody(Struct, forbid_unknown_fields=True):
     name: Annotated[Name, Meta(description="The name of the schedule")]
+    if_version: Annotated[Version | UnsetType, Meta(description="its `version` in `queue.schedules`")] = UNSET
 
 
 class SchedulesQuery(Struct, forbid_unknown_fields=True):

@@ -56,7 +56,10 @@ class Unschedule(Command[UnscheduleResult], frozen=True):
     OP = "unschedule"
     DESCRIPTION = Description("queue.unschedule", "name")
     SINCE = 7
+    FIELDS_SINCE: ClassVar = {"if_version": 22}
     name: str
+    #: If not empty, the `Scheduled.version` that an existing schedule must have.
+    if_version: str = ""
 
 
 class Firing(NamedTuple):

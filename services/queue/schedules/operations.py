@@ -5,12 +5,13 @@ from msgspec import UNSET, Raw, Struct
 from mufakat_server.common.clock import Moment
 from mufakat_server.common.names import check_name
 from mufakat_server.common.settings.tokens import narrowed
-from mufakat_server.services.base.api.answers import Answer, NotKept, done_of, error_of
+from mufakat_server.services.base.api.answers import Answer, NotKept, done_of, error_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import NO_NAMES, Operations, fields, get, post
 
 from .. import GROUP
+from ..inspection.preconditions import Changed
 from ..inspection.queries import SCANNED_MAX
 from ..local.growth import DECLARED_BYTES_MAX
 from ..local.sending import shortage
@@ -43,6 +44,8 @@ class Schedule(Struct, kw_only=True):
     """The definition and the status of a schedule."""
 
     name: str
+    #: Changes with the definition.
+    version: str
     queue: str
     payload: Raw
     priority: int
@@ -108,13 +111,13 @@ async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Sched
 @queue.answers(
     "queue.unschedule", post("/queue/unschedule"), names=fields("name"), refuses=WRITE, example={"name": "report"}
 )
-async def unschedule(call: Call[QueueMachine], body: bodies.UnscheduleBody) -> Unscheduled | NotKept:
+async def unschedule(call: Call[QueueMachine], body: bodies.UnscheduleBody) -> Unscheduled | Changed | NotKept:
     """Delete a schedule.
 
     Messages that it has already enqueued remain.
     """
     check_name(body.name, "name", call.context.settings.name_bytes_max, is_new=False)
-    return done_of(await call.replicate(Unschedule(body.name)), Unscheduled)
+    return to_answer(await call.replicate(Unschedule(body.name, body.if_version or "")), Unscheduled, Changed)
 
 
 @queue.answers("queue.schedules", get("/queue/schedules"), names=NO_NAMES, refuses=READ, example={"prefix": "report"})
@@ -142,6 +145,7 @@ def _shown(known: ScheduleState) -> Schedule:
     spec = known.said
     return Schedule(
         name=spec.name,
+        version=known.version,
         queue=spec.queue,
         payload=Raw(spec.payload),
         priority=spec.priority,

@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from mufakat_server.common.structures.sorted_set import SortedSet
+from mufakat_server.services.base.replicated.envelope import fingerprint
 from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .commands import Schedule
@@ -43,6 +44,11 @@ class Scheduled(Struct, frozen=True):
     refused: int = 0
     #: Number of due times at which the `dedup_id` was still reserved.
     skipped: int = 0
+
+    @property
+    def version(self) -> str:
+        """Identifies the definition. Unlike `revision`, it does not change with a firing."""
+        return fingerprint(self.said).hex()
 
     @property
     def counted_bytes(self) -> int:

@@ -7,7 +7,7 @@ records are then produced lazily while the state machine keeps running.
 | record | content |
 |---|---|
 | `["group", next_id, next_receipt, time_ms]` | first record; `true` is appended while idle queues await deletion |
-| `["version", log version]` | from `STORED_VERSION_SINCE` on |
+| `["version", log version]` | from `STORED_VERSION_SINCE` on; `last_stamp` is appended unless it is 0 |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue; its turn is appended unless it is 0 |
 | `["hashed", queue, offset, chunk]` | the hashed ids in the queue's deduplication window; see `CompactTable` |
 | `["dedup", queue, [[id, message id, start time]...]]` | the ids that are stored as text, oldest first |
@@ -76,7 +76,7 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
     if store.has_more_idle:
         heads[0].append(True)
     if store.version >= STORED_VERSION_SINCE:
-        heads.append(["version", store.version])
+        heads.append(["version", store.version, *filter(None, [store.last_stamp])])
     of_delivery = delivery.DeliveryCopy(store)
     heads += of_delivery.heads
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
@@ -203,8 +203,8 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 store.forget_at_ms = (time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
                 if added:
                     store.has_more_idle, store.forget_at_ms = True, time_ms
-            case ["version", version]:
-                store.version = version
+            case ["version", version, *added]:
+                store.version, store.last_stamp, *_ = version, *added, 0
             case ["queue", name, settings, counters, *added]:
                 queue = store.queues[name] = Queue(name, counters=QueueCounters(*counters))
                 store.set(queue, _settings_of(settings))

@@ -8,9 +8,10 @@ from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 
 from ..admission.capacity import quota
 from ..inspection import by_group
+from ..inspection.preconditions import Mark, is_past
 from ..replicated import delays
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
-from ..replicated.messages import DEAD
+from ..replicated.messages import DEAD, IN_FLIGHT
 from ..replicated.results import SweepResult
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
@@ -25,15 +26,24 @@ def start_sweep(store: QueueStore, context: ApplyContext, command: StartSweep) -
         return {**error}
     step, has_scope = step_of(command.op, command.fields), context.version >= SWEEP_SCOPE_SINCE
     queue = store.queues.get(step.queue)
+    last_stamp = None
+    if command.as_of:
+        mark = Mark(*command.as_of)
+        if not is_past(store, mark) or (queue is not None and _cannot_spare(store, queue, step, mark)):
+            return {"ok": False, "reason": "changed"}
+        if not isinstance(step, Delete):
+            step, last_stamp = replace(step, before_id=mark.before_id), mark.last_stamp
     count = 0 if queue is None else _count(queue, step)
     if has_scope and isinstance(step, Delete):
         result = _delete_at_once(store, context, step)
     else:
-        result = _run_step(store, context, step)
+        result = _run_step(store, context, step, last_stamp)
     if not result.get("more"):
         return result
     done = result[COUNTED[type(step)]]
-    sweep = SweepRecord(step_after(step, result), store.sweeps.last_id + 1, count, done, has_scope=has_scope)
+    sweep = SweepRecord(
+        step_after(step, result), store.sweeps.last_id + 1, count, done, has_scope=has_scope, last_stamp=last_stamp
+    )
     store.sweeps.put(sweep)
     return {**result, "sweep_id": str(sweep.id), "count": count}
 
@@ -48,7 +58,7 @@ def continue_sweep(store: QueueStore, context: ApplyContext, command: ContinueSw
         # A deadline or another delete can also free a leftover, so the steps may add up to a different number.
         done = min(sweep.done + result["purged"], sweep.count) if result["more"] else sweep.count
     else:
-        result = _run_step(store, context, step)
+        result = _run_step(store, context, step, sweep.last_stamp)
         done = sweep.done + result[COUNTED[type(step)]]
     sweep = replace(sweep, next_step=step_after(step, result), done=done, limit=result.get("limit"))
     if context.version >= SWEEP_SCOPE_SINCE and not isinstance(step, Delete):
@@ -61,12 +71,22 @@ def continue_sweep(store: QueueStore, context: ApplyContext, command: ContinueSw
     return {"ok": True}
 
 
-def _run_step(store: QueueStore, context: ApplyContext, step: SweepStep) -> SweepResult:
+def _cannot_spare(store: QueueStore, queue: Queue, step: SweepStep, mark: Mark) -> bool:
+    """Returns True if the sweep could affect a message that came after the mark."""
+    if isinstance(step, Delete):
+        return len(queue) > 0 and queue.counters.last_arrival > mark.before_id + mark.last_stamp
+    if isinstance(step, Purge) and IN_FLIGHT in step.states and queue.running:
+        # A delivery takes no stamp, because that would slow it down.
+        return store.messages[next(reversed(queue.running))].receipt >= mark.before_receipt
+    return False
+
+
+def _run_step(store: QueueStore, context: ApplyContext, step: SweepStep, last_stamp: int | None) -> SweepResult:
     match step:
         case Purge():
-            return steps.purge(store, context, step)
+            return steps.purge(store, context, step, last_stamp)
         case Redrive():
-            return steps.redrive(store, context, step)
+            return steps.redrive(store, context, step, last_stamp)
         case ChangeDelay():
             return delays.change_delay(store, context, step)
         case Delete():

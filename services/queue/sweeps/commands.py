@@ -1,6 +1,6 @@
 """Log commands that run a sweep to its end. The rules of `Command` apply."""
 
-from typing import Any, Literal
+from typing import Any, ClassVar, Literal
 
 from msgspec import convert
 from msgspec.structs import astuple, replace
@@ -32,9 +32,12 @@ class StartSweep(Command[SweepResult], frozen=True):
     # The log shows the description of the first step instead.
     DESCRIPTION = Description("queue.sweep")
     SINCE = 9
+    FIELDS_SINCE: ClassVar = {"as_of": 22}
     #: The `OP` and the fields of the first step.
     op: str
     fields: tuple[Any, ...]
+    #: The fields of a `Mark`. If not empty, the sweep affects only the messages that were in their state then.
+    as_of: tuple[int, ...] = ()
 
 
 class ContinueSweep(Command[CommandResult], frozen=True):

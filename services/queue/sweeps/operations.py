@@ -14,6 +14,7 @@ from mufakat_server.services.base.api.operation import Operations, fields, get, 
 
 from .. import GROUP, bodies
 from ..inspection import by_group
+from ..inspection.preconditions import Changed, parse_mark
 from ..operations import check_queue_name
 from ..replica import store_of
 from ..replicated import commands
@@ -73,7 +74,7 @@ class InFlight(NotDone, kw_only=True):
 
 
 class Sweep(Struct, kw_only=True):
-    """The progress of a sweep. `count` is the number of messages at its start, and `done` the number processed."""
+    """The progress of a sweep. `count` is at least the number of its messages, and `done` the number processed."""
 
     sweep_id: str
     operation: str
@@ -103,7 +104,7 @@ class RedriveResult(SweepResult):
     right="admin",
     example={"queue": "jobs"},
 )
-async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved | NotKept:
+async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved | Changed | NotKept:
     """Requeue all dead letters of a queue, or only those of a `group` or in `msg_ids`.
 
     The redrive ends early if the queue becomes full. It continues if the client disconnects. A retry with the same
@@ -112,9 +113,10 @@ async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved |
     check_queue_name(call, body.queue)
     ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
     group = bodies.only_group(body.group, call.context.settings.name_bytes_max)
-    result = await run_sweep(call, commands.Redrive(body.queue, ids=ids, group=group), background=body.background)
+    command = commands.Redrive(body.queue, ids=ids, group=group)
+    result = await run_sweep(call, command, background=body.background, as_of=parse_mark(body.as_of))
     if not result["ok"]:
-        return done_of(result, Moved)
+        return to_answer(result, Moved, Changed)
     if "limit" in result and not result["moved"]:
         await asyncio.sleep(FULL_PAUSE_S)
     left = store_of(call.node()).queues.get(body.queue)
@@ -130,16 +132,16 @@ async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved |
     right="admin",
     example={"queue": "jobs", "state": "dead"},
 )
-async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | NotKept:
+async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | Changed | NotKept:
     """Remove all ready, delayed and dead messages, or only those of a `state` or a `group`.
 
     The client's address is logged. Retries work as for a redrive.
     """
     command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
-    result = await run_sweep(call, command, background=body.background)
+    result = await run_sweep(call, command, background=body.background, as_of=parse_mark(body.as_of))
     subject = {"queue": body.queue, "state": body.state, "message_group": command.group or None}
     logger.warning("queue purged", **subject, asked_from=call.asked_from, result=result)
-    return done_of(result, Purged)
+    return to_answer(result, Purged, Changed)
 
 
 @queue.answers(
@@ -150,14 +152,18 @@ async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | No
     right="admin",
     example={"queue": "jobs"},
 )
-async def delete(call: Call[QueueMachine], body: bodies.DeleteBody) -> Deleted | InFlight | NotKept:
+async def delete(call: Call[QueueMachine], body: bodies.DeleteBody) -> Deleted | InFlight | Changed | NotKept:
     """Delete a queue with its messages, settings and counters.
 
-    The client's address is logged. Retries work as for a redrive.
+    With `as_of`, the request fails if a message has arrived since. The client's address is logged. Retries work as
+    for a redrive.
     """
     check_queue_name(call, body.queue)
-    result = await run_sweep(call, commands.Delete(body.queue, body.force), background=body.background)
+    command = commands.Delete(body.queue, body.force)
+    result = await run_sweep(call, command, background=body.background, as_of=parse_mark(body.as_of))
     logger.warning("queue deleted", queue=body.queue, force=body.force, asked_from=call.asked_from, result=result)
+    if result.get("reason") == "changed":
+        return to_answer(result, Deleted, Changed)
     answer = to_answer(result, Deleted, InFlight)
     if isinstance(answer, Deleted):
         answer.schedules = await _schedules_of(call, body.queue) or UNSET

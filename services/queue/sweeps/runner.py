@@ -38,7 +38,9 @@ async def finish_sweeps(node: Replica[QueueMachine]) -> None:
         await node.wait_until(lambda: node.leads and store_of(node).sweeps.running)
 
 
-async def run_sweep(call: Call[QueueMachine], step: SweepStep, *, background: bool = False) -> SweepResult:
+async def run_sweep(
+    call: Call[QueueMachine], step: SweepStep, *, background: bool = False, as_of: tuple[int, ...] = ()
+) -> SweepResult:
     """Runs the sweep that begins with `step`. Returns the result of a step, with the count of all steps.
 
     With `background`, returns after the first step. The result then has a `sweep_id` if the sweep continues. A retry
@@ -50,7 +52,8 @@ async def run_sweep(call: Call[QueueMachine], step: SweepStep, *, background: bo
         raise NotKnownToAll()
     if isinstance(step, Purge):
         await _wait_redrives(call, step)
-    result = await call.replicate_at(node, StartSweep(step.OP, fields_of(step)), step)
+    command = StartSweep(step.OP, fields_of(step), as_of)
+    result = await call.replicate_at(node, command, command if as_of else step)
     if background or "sweep_id" not in result:
         return result
     return await _wait_end(node, result.copy(), COUNTED[type(step)])

@@ -25,12 +25,12 @@ class SweepScope(Struct):
     #: The same for the purges only, by message group and state. The group "" stands for the whole queue.
     purged: dict[tuple[str, int], int] = field(default_factory=dict)
 
-    def widen(self, step: SweepStep) -> None:
-        """Includes the sweep of `step`."""
+    def widen(self, step: SweepStep, *, has_mark: bool) -> None:
+        """Includes the sweep of `step`. A purge with a mark claims no message before it reaches it."""
         self.before_id = max(self.before_id, step.before_id)
         if isinstance(step, Delete):
             self.deleted = max(self.deleted, step.before_id)
-        elif isinstance(step, Purge):
+        elif isinstance(step, Purge) and not has_mark:
             for state in step.states:
                 self.purged[step.group, state] = max(self.purged.get((step.group, state), 0), step.before_id)
 

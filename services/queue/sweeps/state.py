@@ -28,6 +28,8 @@ class SweepRecord(Struct, frozen=True):
     limit: Limit | None = None
     #: True if the sweep follows the rules of the module `scope`.
     has_scope: bool = False
+    #: If the sweep has a mark, it spares the messages with a higher stamp.
+    last_stamp: int | None = None
 
     @property
     def frees_leftovers(self) -> bool:
@@ -62,7 +64,8 @@ class Sweeps:
         self.last_id = max(self.last_id, sweep.id)
         self.running[sweep.id] = sweep
         if sweep.has_scope:
-            self.scopes.setdefault(sweep.next_step.queue, SweepScope()).widen(sweep.next_step)
+            scope = self.scopes.setdefault(sweep.next_step.queue, SweepScope())
+            scope.widen(sweep.next_step, has_mark=sweep.last_stamp is not None)
 
     def end(self, queue: str, sweeps: Iterable[SweepRecord]) -> None:
         """Records the final state of sweeps of one queue."""
@@ -95,5 +98,5 @@ class Sweeps:
 
 def _record_of(sweep: SweepRecord) -> list[Any]:
     # Older releases must be able to read the sweeps of their log versions.
-    step, *fields = astuple(sweep) if sweep.has_scope else astuple(sweep)[:-1]
+    step, *fields = astuple(sweep)[: None if sweep.last_stamp is not None else -1 if sweep.has_scope else -2]
     return ["sweep", step.OP, fields_of(step), *fields]

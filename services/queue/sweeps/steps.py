@@ -4,6 +4,7 @@ Each log entry does one step. If its result has `"more": True`, the caller runs 
 `after_id` and `before_id` of that result. These bound the message ids that remain to be scanned. The first step sets
 `before_id` to the next unused id, so messages that are enqueued later are not affected. The module
 `runner` runs the steps to their end, and the module `scope` protects older messages that arrive later.
+With the `last_stamp` of a mark, a step also spares the messages that have entered their state since that mark.
 """
 
 from collections.abc import Iterator
@@ -30,7 +31,7 @@ SCANNED_PER_WORK = 8
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
 
 
-def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> SweepResult:
+def redrive(store: QueueStore, context: ApplyContext, command: Redrive, last_stamp: int | None = None) -> SweepResult:
     """Requeues dead letters at the end of the queue, in id order. `more` is true if another step is needed.
 
     If the next dead letter does not fit into the queue, the redrive ends, and `limit` names the exceeded setting.
@@ -47,7 +48,11 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
     skipped = 0
     for message_id in list(islice(takewhile(before_id.__gt__, ids), _most(context))):
         dead = store.messages[message_id]
-        if dead.serial(message_id) >= before_id or store.is_purged(message_id, dead):
+        if (
+            dead.serial(message_id) >= before_id
+            or dead.is_stamped_after(last_stamp)
+            or store.is_purged(message_id, dead)
+        ):
             skipped, after_id = skipped + 1, message_id
             continue
         if is_limited and (limit := queue.exceeded_limit(1, _redriven_bytes(dead), context.version)):
@@ -90,15 +95,15 @@ def _redriven_bytes(dead: Message) -> int:
     return len(dead.payload) + msgspec.structs.replace(dead.details, failure=None, first_ms=0).counted_bytes
 
 
-def purge(store: QueueStore, context: ApplyContext, command: Purge) -> SweepResult:
+def purge(store: QueueStore, context: ApplyContext, command: Purge, last_stamp: int | None = None) -> SweepResult:
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
         return {"ok": True, "purged": 0, "more": False, "before_id": before_id, "after_id": 0}
     if command.group:
-        result = _drop_of_group(store, context, queue, command, before_id)
+        result = _drop_of_group(store, context, queue, command, before_id, last_stamp)
     else:
-        result = _drop(store, context, queue, frozenset(command.states), before_id, command.after_id)
+        result = _drop(store, context, queue, frozenset(command.states), before_id, command.after_id, last_stamp)
     queue.counters.purged += result["purged"]
     return result
 
@@ -141,11 +146,17 @@ def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
 
 
 def _drop(
-    store: QueueStore, context: ApplyContext, queue: Queue, states: frozenset[int], before_id: int, after_id: int
+    store: QueueStore,
+    context: ApplyContext,
+    queue: Queue,
+    states: frozenset[int],
+    before_id: int,
+    after_id: int,
+    last_stamp: int | None = None,
 ) -> SweepResult:
     """Runs one step. Drops dead letters first, then scans all messages after `after_id` for the other `states`."""
     dropped, most = 0, _most(context)
-    while DEAD in states and dropped < most and _starts_with_dead(store, queue, before_id):
+    while DEAD in states and dropped < most and _starts_with_dead(store, queue, before_id, last_stamp):
         _drop_oldest_dead(store, queue)
         dropped += 1
     context.spend(dropped)
@@ -154,20 +165,22 @@ def _drop(
         # A dead letter with a new serial may hide older ones, which the scan then has to find.
         left += len(queue.dead)
     serials = range(store.sweeps.scopes.get(queue.name, NO_SCOPE).deleted, before_id)
-    found, after_id, more = _scan(store, context, queue.name, states, serials, after_id, most - dropped, left)
+    found, after_id, more = _scan(
+        store, context, queue.name, states, serials, after_id, most - dropped, left, "", last_stamp
+    )
     for message_id, message in found:
         store.drop(queue, message_id, message)
     return {
         "ok": True,
         "purged": dropped + len(found),
-        "more": more or (DEAD in states and _starts_with_dead(store, queue, before_id)),
+        "more": more or (DEAD in states and _starts_with_dead(store, queue, before_id, last_stamp)),
         "before_id": before_id,
         "after_id": after_id,
     }
 
 
 def _drop_of_group(
-    store: QueueStore, context: ApplyContext, queue: Queue, command: Purge, before_id: int
+    store: QueueStore, context: ApplyContext, queue: Queue, command: Purge, before_id: int, last_stamp: int | None
 ) -> SweepResult:
     """Runs one step of the purge of a message group. It takes the group's first messages from the indexes.
 
@@ -180,12 +193,14 @@ def _drop_of_group(
     first = [
         (each, message) for each, state in islice(indexed, most) if (message := store.messages[each]).state == state
     ]
-    found = [(each, message) for each, message in first if message.serial(each) < before_id]
+    found = [(each, message) for each, message in first if _is_affected(each, message, before_id, last_stamp)]
     context.spend(len(first))
     more = len(first) < left
     if more and 2 * len(found) < most:
         serials = range(store.sweeps.scopes.get(queue.name, NO_SCOPE).deleted, before_id)
-        found, after_id, more = _scan(store, context, queue.name, states, serials, after_id, most, left, group)
+        found, after_id, more = _scan(
+            store, context, queue.name, states, serials, after_id, most, left, group, last_stamp
+        )
     for message_id, message in found:
         store.drop(queue, message_id, message)
     return {"ok": True, "purged": len(found), "more": more, "before_id": before_id, "after_id": after_id}
@@ -208,6 +223,7 @@ def _scan(
     count_max: int,
     left: int,
     group: str = "",
+    last_stamp: int | None = None,
 ) -> tuple[list[tuple[int, Message]], int, bool]:
     """Finds up to `count_max` messages to remove. Returns them, the last scanned id, and whether to scan further.
 
@@ -223,7 +239,12 @@ def _scan(
             break
         after_id = message_id
         is_there = message.state in states and message.queue == name
-        if is_there and message.serial(message_id) in serials and group in ("", message.group):
+        if (
+            is_there
+            and message.serial(message_id) in serials
+            and group in ("", message.group)
+            and not message.is_stamped_after(last_stamp)
+        ):
             found.append((message_id, message))
     context.spend(len(found) + scanned // SCANNED_PER_WORK)
     return found, after_id, more
@@ -238,10 +259,14 @@ def _has_dead(queue: Queue, before_id: int) -> bool:
     return oldest is not None and oldest < before_id
 
 
-def _starts_with_dead(store: QueueStore, queue: Queue, before_id: int) -> bool:
+def _starts_with_dead(store: QueueStore, queue: Queue, before_id: int, last_stamp: int | None) -> bool:
     """Returns True if the sweep affects the dead letter with the lowest id."""
     oldest = queue.dead.first()
-    return oldest is not None and store.messages[oldest].serial(oldest) < before_id
+    return oldest is not None and _is_affected(oldest, store.messages[oldest], before_id, last_stamp)
+
+
+def _is_affected(message_id: int, message: Message, before_id: int, last_stamp: int | None) -> bool:
+    return message.serial(message_id) < before_id and not message.is_stamped_after(last_stamp)
 
 
 def _count_live(queue: Queue, states: frozenset[int]) -> int:

@@ -7,6 +7,7 @@ from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveO
 from mufakat_server.services.queue.moves.runner import COUNT_MAX, RateLimiter, shortened
 from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated.messages import Details
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import begin, fail_first, found, go_on, put, ready
 
@@ -36,7 +37,8 @@ def test_dead_letters_return_to_their_source_queues(queue):
     (first, second) = queue(commands.Dequeue("a", 9))["messages"]
     assert [(each["payload"], each["delivery"]) for each in (first, second)] == [(b"1", 1), (b"2", 1)]
     assert ready(queue, "b") == [b"3"]
-    assert queue.machine.store.messages.get(int(first["msg_id"])).details is None
+    details = queue.machine.store.messages.get(int(first["msg_id"])).details
+    assert details == Details(stamp=details.stamp)
 
 
 def test_message_that_cannot_be_moved_keeps_its_position(queue):
@@ -225,7 +227,8 @@ def test_move_ends_if_a_delayed_message_waits_for_a_newer_one_of_its_group(queue
     put(queue, "dead", b"newer", group="g")
     queue.advance(10)
 
-    assert go_on(queue, move_id) == ("completed", 3, None)
+    assert go_on(queue, move_id) == ("completed", 2, None)
+    assert ready(queue, "dead") == [b"newer"]
 
 
 def test_slow_move_of_a_message_group_ends_although_messages_arrive_faster(queue):

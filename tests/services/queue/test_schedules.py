@@ -74,6 +74,7 @@ async def test_cron_schedule_fires_every_monday_at_eight(served):
     (schedule,) = await shown(served)
     assert schedule == {
         **WEEKLY,
+        "version": schedule["version"],
         "priority": 0,
         "delay": 0,
         "ttl": None,

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mufakat_server.services.base.replicated.versions import MARKS_SINCE
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import Message
@@ -29,6 +30,7 @@ def test_unknown_record_is_rejected():
 
 def test_messages_from_an_old_snapshot_follow_the_queue_ttl(queue):
     """The old format stored the queue's TTL in each message, as if it were the message's own TTL."""
+    queue.version = MARKS_SINCE - 1
     queue(Configure("q", message_ttl_ms=1_000))
     queue(Enqueue("q", b"1"))
     old = []

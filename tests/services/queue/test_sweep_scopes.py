@@ -68,7 +68,7 @@ def test_queue_is_new_after_the_first_step_of_a_delete(queue):
 
     assert ([each.get("duplicate") for each in sent], first["msg_id"]) == ([None] * 4, sent[0]["msg_id"])
     assert store.queues["q"].settings == QueueSettings(max_deliveries=77, labels=(("new", "1"),))
-    assert store.queues["q"].counters == QueueCounters(enqueued=4, delivered=1)
+    assert store.queues["q"].counters == QueueCounters(enqueued=4, delivered=1, last_arrival=store.next_id)
     assert (store.bytes, store.sweeps.get(1).done) == (store.queues["q"].bytes, 3)
     assert queue(Enqueue("q", b"again", dedup_id="a"))["duplicate"]
 
