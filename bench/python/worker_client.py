@@ -104,7 +104,7 @@ def _dramatiq(setup: Setup, url: str, queue: str, payloads: list[str], meter: Me
     from dramatiq.brokers.redis import RedisBroker
 
     broker = RedisBroker(url=url)
-    actor = dramatiq.actor(meter.handle, actor_name="handle", queue_name=queue, broker=broker)
+    actor = dramatiq.actor(actor_name="handle", queue_name=queue, broker=broker)(meter.handle)
     if payloads:
         with ThreadPoolExecutor(SENDERS) as pool:
             list(pool.map(actor.send, payloads))
