@@ -8,7 +8,7 @@ from typing import Any
 
 from ._client_base import ClientBase
 from ._connection.unsupported import ask_if_supported
-from .errors import OutcomeUnknown, Overloaded, Unavailable
+from .errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 
 #: Called with the number of processed messages and the number of messages at the start.
 Progress = Callable[[int, int], object]
@@ -24,7 +24,11 @@ async def sweep(
     Raises:
         OutcomeUnknown: the cluster stopped responding after the start.
     """
-    answer = await ask_if_supported(client.calls, operation, {**body, "background": True}, "group")
+    newest = "as_of" if "as_of" in body else "group"
+    answer = await ask_if_supported(client.calls, operation, {**body, "background": True}, newest)
+    if answer.get("reason") == "changed":
+        detail = f"`{body['queue']}` has changed since you looked at it, so nothing was done. Look again, and repeat."
+        raise Refused(detail, reason="changed")
     if "sweep_id" not in answer:
         return answer
     del answer["count"]

@@ -67,6 +67,10 @@ class GroupLimits:
     held_for: float | None = None
 
 
+def _given(**fields: str | None) -> dict[str, str]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
 def _group_limits(row: Mapping[str, Any]) -> GroupLimits:
     limits = row["concurrency"], row["per_second"], row["burst"]
     return GroupLimits(row["group"], *limits, row["paused"], row["held_for_s"])
@@ -207,28 +211,36 @@ class Administering:
             body["after"] = page["next"]
 
     async def purge(
-        self, state: str | None = None, *, group: str | None = None, progress: Progress | None = None
+        self,
+        state: str | None = None,
+        *,
+        group: str | None = None,
+        as_of: str | None = None,
+        progress: Progress | None = None,
     ) -> int:
         """Removes messages and returns their number. With access tokens, this requires the role `admin`.
 
         Args:
             state: `ready`, `delayed`, `dead` or `in_flight`. By default, all except `in_flight`.
             group: remove only the messages of this message group.
+            as_of: the `mark` of earlier `stats`. Messages that have entered the queue or their state since then stay.
             progress: called repeatedly during a large purge, with the number removed so far and the total.
 
         Raises:
-            Refused: some nodes do not support `group` yet (`reason` is `unsupported`). Nothing was removed.
+            Refused: some nodes do not support `group` or `as_of` yet (`reason` is `unsupported`), or a delivery
+                that began after `as_of` would be removed (`changed`). Nothing was removed.
         """
-        body = subject_of(self.name, group) | ({} if state is None else {"state": state})
+        body = subject_of(self.name, group) | _given(state=state, as_of=as_of)
         return int((await sweep(self.client, "queue.purge", body, progress))["purged"])
 
-    async def delete(self, *, force: bool = False, progress: Progress | None = None) -> int:
+    async def delete(self, *, force: bool = False, as_of: str | None = None, progress: Progress | None = None) -> int:
         """Like `purge`, but also deletes the queue. Logs a warning if a schedule will recreate it.
 
         Raises:
-            Refused: messages are in flight, and `force` is false.
+            Refused: messages are in flight, and `force` is false; or a message has arrived since `as_of`.
         """
-        answer = await sweep(self.client, "queue.delete", {"queue": self.name, "force": force}, progress)
+        body = {"queue": self.name, "force": force, **_given(as_of=as_of)}
+        answer = await sweep(self.client, "queue.delete", body, progress)
         if not answer["ok"]:
             detail = f"`{self.name}` was not deleted: it has messages in flight. `force=True` removes them, too."
             raise Refused(detail, reason=answer["reason"], facts={"in_flight": answer["in_flight"]})

@@ -318,14 +318,21 @@ class Queue(Receiving[Carried]):
         """Returns the message groups that have an exception or a hold, sorted by name."""
         return self._portal.run(self._queue.exceptions())
 
-    def purge(self, state: str | None = None, *, group: str | None = None, progress: Progress | None = None) -> int:
+    def purge(
+        self,
+        state: str | None = None,
+        *,
+        group: str | None = None,
+        as_of: str | None = None,
+        progress: Progress | None = None,
+    ) -> int:
         """Removes the messages in `state`, or all that are not in flight, of the queue or of one message `group`.
         Returns their number."""
-        return self._portal.run(self._queue.purge(state, group=group, progress=progress))
+        return self._portal.run(self._queue.purge(state, group=group, as_of=as_of, progress=progress))
 
-    def delete(self, *, force: bool = False, progress: Progress | None = None) -> int:
+    def delete(self, *, force: bool = False, as_of: str | None = None, progress: Progress | None = None) -> int:
         """Deletes the queue with its messages and settings. Returns the number of messages."""
-        return self._portal.run(self._queue.delete(force=force, progress=progress))
+        return self._portal.run(self._queue.delete(force=force, as_of=as_of, progress=progress))
 
     def stats(self, *, group: str | None = None) -> dict[str, Any]:
         """Returns the statistics of the queue, or of one message group; see `mufakat.Queue.stats`."""

@@ -283,13 +283,16 @@ def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: s
 @command.command("force-release")
 @click.argument("key")
 @click.option("--owner", metavar="NAME", help="End only this owner's hold. Default: all holds.")
+@click.option("--max-token", type=click.IntRange(1), help="Keep later holds. `lock status` shows the tokens.")
 @with_cluster_and_json
-def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None:
+def force_release_command(cluster: Cluster, key: str, owner: str | None, max_token: int | None) -> None:
     """Take the lock KEY away from its holders.
 
     The holder may still be working. If authentication is on, this requires the role `admin`.
     """
-    response = cluster.ask("lock.force_release", key=key, client_id=owner)
+    response = cluster.ask("lock.force_release", key=key, client_id=owner, max_token=max_token)
+    if response.get("reason") == "changed":
+        raise Conflict(f"`{key}` was granted again after the token {max_token}. Nothing was released.", response)
     if not response["ok"]:
         raise NotFound(f"`{key}` is not held." if owner is None else f"{owner} does not hold `{key}`.", response)
 

@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
@@ -131,9 +131,9 @@ def purge_command(cluster: Cluster, queue: str, state: str | None, group: str | 
     Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
     """
     stats = stats_of(cluster, queue, group=group)
-    if not is_agreed:
-        _confirm_loss(sum(stats[each] for each in ([state] if state else STATES) if each != "in_flight" or state))
-    response = _sweep(cluster, "queue.purge", queue=queue, state=state, group=group)
+    states = [state] if state else [each for each in STATES if each != "in_flight"]
+    as_of = None if is_agreed else _confirm_loss(stats, states)
+    response = _sweep(cluster, "queue.purge", queue=queue, state=state, group=group, as_of=as_of)
     cluster.print_response(response, lambda: click.echo(response["purged"]))
 
 
@@ -148,9 +148,10 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
     Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
     """
     stats = stats_of(cluster, queue)
-    if not is_agreed and (is_forced or not stats["in_flight"]):
-        _confirm_loss(sum(stats[each] for each in STATES))
-    response = _sweep(cluster, "queue.delete", queue=queue, force=is_forced)
+    response = {"ok": False, "reason": "in_flight", "in_flight": stats["in_flight"]}
+    if is_agreed or is_forced or not stats["in_flight"]:
+        as_of = None if is_agreed else _confirm_loss(stats, STATES)
+        response = _sweep(cluster, "queue.delete", queue=queue, force=is_forced, as_of=as_of)
     if not response["ok"]:
         taken = response["in_flight"]
         raise Conflict(f"`{queue}` was not deleted. Messages in flight: {taken}. --force drops these, too.", response)
@@ -232,12 +233,17 @@ def absent(queue: str) -> str:
     return f"There is no queue `{queue}`: {suggest('queue', 'list')} shows all."
 
 
-def _confirm_loss(count: int) -> None:
-    """Prompts for confirmation that `count` messages will be lost. Raises an error unless the user agrees."""
+def _confirm_loss(stats: dict[str, Any], states: Sequence[str]) -> str:
+    """Prompts for confirmation that the messages in these states will be lost. Raises an error unless the user
+    agrees. Returns the mark that spares the messages that arrive during the prompt."""
+    count = sum(stats[each] for each in states)
     if not sys.stdin.isatty():
         raise click.UsageError(f"Messages that would be lost: {count}. Without a terminal, confirm with --yes.")
+    if "mark" not in stats:
+        raise CommandFailed("This node is too old to spare later messages. Upgrade it, or accept that with --yes.")
     if not confirm(f"Messages that will be lost: {count}. Continue?"):
         raise CommandFailed("Nothing was changed.")
+    return str(stats["mark"])
 
 
 ADMINISTRATION: tuple[click.Command, ...] = (
