@@ -21,7 +21,7 @@ class Hold(Exception):
     after the hold, and uses no attempt. If it has no group, only this message waits, and a warning is logged.
 
     Args:
-        seconds: the duration of the hold. A longer hold that already exists remains.
+        seconds: the duration of the hold, above 0 and at most 366 days. A longer hold that already exists remains.
         scope: `group` or `queue`.
     """
 

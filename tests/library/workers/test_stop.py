@@ -1,6 +1,7 @@
 """Tests `run(stop=...)`, and the close of a client whose other threads still use their locks."""
 
 import asyncio
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -114,6 +115,25 @@ async def job(_):
 
         assert client.queue(key).stats()["acknowledged_total"] == 1
     assert "Application shutdown complete" in server.output() and "Traceback" not in server.output()
+
+
+@pytest.mark.long
+def test_lifespan_ends_uvicorn_if_run_fails(tmp_path):
+    """A server without workers would look healthy to its supervisor."""
+    (web,) = (each for each in code_blocks("guides/workers.md", "python") if each.startswith("# web.py"))
+    (tmp_path / "web.py").write_text(web)
+    with socket.socket() as no_node:
+        no_node.bind(("127.0.0.1", 0))
+        (tmp_path / "jobs.py").write_text(f"""
+import mufakat
+
+mk = mufakat.connect("http://127.0.0.1:{no_node.getsockname()[1]}", timeout=2)
+mk.queue("mail").worker(lambda _: None)
+""")
+        with Process(tmp_path, "uvicorn", "web:app", "--port=0") as server:
+            wait_until(lambda: "Unavailable" in server.output(), timeout_seconds=60)
+
+            assert server.wait(WITHIN_SECONDS) != 0
 
 
 @pytest.mark.parametrize("ends", [True, False])
