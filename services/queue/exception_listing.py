@@ -3,12 +3,12 @@
 from itertools import islice
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct
 
 from mufakat_server.common.names import Name
 from mufakat_server.services.base.api.answers import Answer
 
-from .bodies import QUEUE_DEFAULT
+from .bodies import QUEUE_DEFAULT, OnlyGroup
 from .delivery.views import NO_EXCEPTION, exception_of, held_for_s, listed_groups
 from .inspection.preconditions import settings_version
 from .replicated.limits import LIST_MAX
@@ -19,6 +19,7 @@ class ExceptionsQuery(Struct, forbid_unknown_fields=True):
     queue: Name = QUEUE_DEFAULT
     after: Annotated[str, Meta(description="the `next` of the previous page")] = ""
     limit: Annotated[int, Meta(ge=1, le=LIST_MAX)] = 100
+    group: OnlyGroup = UNSET
 
 
 class ExceptionRow(Struct):
@@ -43,7 +44,8 @@ class Exceptions(Answer, kw_only=True):
 def exceptions_of(queue: Queue | None, query: ExceptionsQuery, now_ms: int) -> Exceptions:
     if queue is None:
         return Exceptions(exceptions=[], next=None)
-    groups, rows = list(islice(listed_groups(queue, query.after), query.limit + 1)), []
+    named = listed_groups(queue, query.after) if query.group is UNSET else (query.group,)
+    groups, rows = list(islice(named, query.limit + 1)), []
     for group in groups[: query.limit]:
         own, held_s = exception_of(queue, group), held_for_s(queue, group, now_ms)
         # A hold that has ended is forgotten only by the next log entry.

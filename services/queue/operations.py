@@ -418,6 +418,7 @@ async def groups(call: Call[QueueMachine], body: GroupsQuery) -> LargestGroups:
 async def exceptions(call: Call[QueueMachine], body: ExceptionsQuery) -> Exceptions:
     """List the message groups of a queue that have an exception or a hold, by name."""
     check_queue_name(call, body.queue)
+    bodies.only_group(body.group, call.context.settings.name_bytes_max)
     machine = await call.linearizable()
     return exceptions_of(machine.store.queues.get(body.queue), body, call.node().cluster_time_ms())
 
