@@ -88,10 +88,9 @@ def gone() -> Group:
 
 def edit() -> Ready:
     group = full()
-    group.apply(Put("k", b"1", "n1"))
-    line = group.machine.inner.store.line("k")
+    version = group.apply(Put("k", b"1", "n1"))["version"]
     group.machine.limits.set((("bytes_max", 1 << 20),))
-    return Ready(group, (EditLine("k", line.version, "n1", VALUE),))
+    return Ready(group, (EditLine("k", version, "n1", VALUE),))
 
 
 def evict(command: Put | Incr | PutMany | ConditionalWrite) -> Ready:

@@ -309,7 +309,7 @@ def test_snapshot_splits_the_waiting_groups_of_a_move(queue, monkeypatch):
         put(queue, "dead", b"1", group=group)
     begin(queue, to="to")
 
-    assert [each[-1] for each in queue.state() if each[0] == "scope"] == [["a", "b"], ["c", "d"], ["e"]]
+    assert [each[6] for each in queue.state() if each[0] == "scope"] == [["a", "b"], ["c", "d"], ["e"]]
     assert queue.restored().state() == queue.state()
 
 

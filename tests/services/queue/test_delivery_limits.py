@@ -336,7 +336,8 @@ async def test_long_poll_waits_for_a_free_place_and_writes_nothing_meanwhile(ser
 async def test_exceptions_and_holds_are_listed_until_they_are_removed(served):
     async def listed(**query):
         page = (await served.get("exceptions", queue="q", **query))[1]
-        return [{name: value for name, value in row.items() if value} for row in page["exceptions"]], page["next"]
+        rows = [row for row in page["exceptions"] if row.pop("settings_version")]
+        return [{name: value for name, value in row.items() if value} for row in rows], page["next"]
 
     await served.ok("push", {"queue": "q", "payload": 1, "group": "b"})
     await served.ok("nack", {**await served.delivery("q"), "delay": 60, "hold": "group"})
