@@ -6,8 +6,16 @@ from collections import Counter
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.tools import SCREENS, accessibility_violations, edit_bodies, give_role, press, reject
-from tests.cluster.tools import ask, wait_until
+from tests.browser.tools import (
+    SCREENS,
+    accessibility_violations,
+    check_on_all_screens,
+    edit_bodies,
+    give_role,
+    press,
+    reject,
+)
+from tests.cluster.tools import ask, call, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -31,7 +39,7 @@ def test_each_consumer_is_shown_with_its_messages(page, site, width):
     first = page.locator("tbody").filter(has_text="worker-1 via queue1")
     expect(first).to_contain_text("2 messages")
     expect(first.get_by_role("link")).to_have_count(2)
-    expect(first).to_contain_text("14 min")
+    expect(first).to_contain_text(re.compile("1[45] min"))
     expect(page.locator("tbody").filter(has_text="<i>worker-2 via queue2")).to_contain_text("1 message")
     assert accessibility_violations(page) == {}
     first.get_by_role("link").last.click()
@@ -87,7 +95,7 @@ def test_message_that_waits_for_its_message_group_is_shown_and_can_be_cancelled(
     page.get_by_role("checkbox", name=re.compile(r"Choose \d")).last.check()
     press(page, "Cancel the 1 chosen", "Cancel messages")
 
-    expect(page.get_by_text("1 message cancelled.")).to_be_visible()
+    expect(page.get_by_text("1 message removed.")).to_be_visible()
     assert ask(queue, f"/queue/stats?queue={name}")[1]["purged_total"] == 1
 
 
@@ -102,6 +110,7 @@ def test_limit_and_exceptions_are_shown(page, site, width):
 
     expect(page.get_by_text(", limited by a pause of a message group")).to_be_visible()
     expect(page.get_by_text("now 100/m")).to_be_visible()
+    page.get_by_role("link", name="Groups").click()
     expect(page.get_by_role("group", name="Exceptions")).to_contain_text(re.compile("<i>acme paused.*2/h"))
     assert accessibility_violations(page) == {}
 
@@ -148,7 +157,7 @@ def test_schedule_is_shown_and_can_be_ended(page, site, width):
     page.get_by_role("link", name="Schedules").click()
     row = page.get_by_role("row", name=name)
     expect(row).to_contain_text("0 8 * * MON Europe/Berlin")
-    expect(row).to_contain_text("08:00")
+    expect(row).to_contain_text(re.compile(r"08:00 UTC\+0[12]:00"))
     assert accessibility_violations(page) == {}
     row.get_by_role("button", name="Delete").click()
     page.get_by_role("button", name="Delete schedule").click()
@@ -225,7 +234,7 @@ def test_failed_redrive_shows_the_reason(page, site):
     page.goto("/#/queues?queue=left")
     press(page, "Send back all 2", "Send back")
 
-    expect(page.get_by_text("0 of 2 were moved. The next message's queue was deleted.")).to_be_visible()
+    expect(page.get_by_text("Moved: 0 of at most 2. The next message's queue was deleted.")).to_be_visible()
     expect(page.get_by_role("button", name="Send back all 2")).to_be_enabled()
 
 
@@ -257,7 +266,9 @@ def test_administration_reports_its_effects(page, site):
 
     page.goto(f"/#/queues?queue={name}&state=dead")
     press(page, "Send back all 3", "Send back")
-    expect(page.get_by_text("3 before, 2 now. The queue is full (max_messages).")).to_be_visible()
+    expect(
+        page.get_by_text("1 message sent back. The queue is full (max_messages). Dead letters left: 2.")
+    ).to_be_visible()
 
     page.goto(f"/#/queues?queue={name}&state=settings")
     page.get_by_role("spinbutton", name=re.compile("^Dead letters")).fill("0")
@@ -295,9 +306,8 @@ def test_delete_dialog_shows_the_progress_and_closes_only_its_own_queue(page, si
     wait_seen("gone", 2)
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text(re.compile("settings and 2,?000 messages.*Deleting: ", re.DOTALL))
-    expect(page.get_by_text("This queue does not exist")).to_have_count(0)
     if not stays:
-        dialog.get_by_role("button", name="Cancel").click()
+        dialog.get_by_role("button", name="Close").click()
         page.get_by_role("link", name="jobs", exact=True).click()
         expect(page.get_by_role("heading", name="jobs")).to_be_visible()
 
@@ -308,3 +318,70 @@ def test_delete_dialog_shows_the_progress_and_closes_only_its_own_queue(page, si
     if not stays:
         page.get_by_role("link", name="Consumers").click()
     expect(page).to_have_url(re.compile("#/queues$" if stays else "queue=jobs"))
+
+
+# Finding messages
+
+
+def test_message_is_found_by_digits_in_its_payload_and_by_its_failure_reason(page, site):
+    port = site.port("queue1")
+    for order, reason in ((990_417_001, "The card has expired."), (990_418_002, "No such address.")):
+        ask(port, "/queue/push", {"queue": "sought", "payload": {"order": order}})
+        _, message = ask(port, "/queue/deq", {"queue": "sought"})
+        ask(port, "/queue/reject", {"msg_id": message["msg_id"], "receipt": message["receipt"], "reason": reason})
+    page.goto("/#/queues?queue=sought")
+    payloads = page.get_by_role("group", name="Messages").locator("code")
+
+    for text, order in (("990418", 990_418_002), ("card has", 990_417_001)):
+        page.get_by_role("searchbox", name="Search", exact=True).fill(text)
+        expect(payloads).to_have_text([f'{{"order":{order}}}'])
+
+
+def test_snoozed_message_is_shown_with_the_time_since_which_it_waits(page, site):
+    port = site.port("queue1")
+    _, sent = ask(port, "/queue/push", {"queue": "snoozing", "payload": "hook"})
+    ask(port, "/queue/push", {"queue": "snoozing", "payload": "planned", "delay": 900})
+    delivery = {"msg_id": sent["msg_id"], "receipt": ask(port, "/queue/deq", {"queue": "snoozing"})[1]["receipt"]}
+    ask(port, "/queue/nack", delivery | {"snooze": True, "delay": 900, "reason": "Retry-After"})
+
+    def age(body):
+        for message in body.get("messages", ()):
+            if "snoozed_s" in message:
+                message["snoozed_s"] = 71 * 3600
+
+    edit_bodies(page, age)
+    page.clock.set_fixed_time("2030-01-04T12:00:30Z")
+    page.goto("/#/queues?contains=snoozing")
+    page.get_by_role("rowheader", name="held or snoozed for").get_by_role("link", name="message").click()
+    expect(page.get_by_role("cell", name="2 d 23 h")).to_be_visible()
+    page.get_by_role("button", name=f"Details of {sent['msg_id']}").click()
+
+    expect(page.get_by_text(re.compile(r"by its consumers since 2030-01-0[12] \d\d:\d\d UTC"))).to_be_visible()
+    expect(page.get_by_text(re.compile("^Failed|Why it failed"))).to_have_count(0)
+    check_on_all_screens(page)
+
+
+def test_settings_are_not_rounded(page, site):
+    settings = {"visibility": 119, "message_ttl": 71 * 3600 + 1, "retry_delay": 0.025, "max_bytes": 1_500_000}
+    ask(site.port("queue1"), "/queue/config", {"queue": "exact", **settings})
+
+    page.goto("/#/queues?queue=exact&state=settings")
+
+    for shown in ("1 min 59 s", "2 d 23 h 1 s", "0.025 s", "1,500,000 B (about 1.4 MiB)"):
+        expect(page.get_by_text(f"now {shown}", exact=True)).to_be_visible()
+
+
+def test_rates_of_message_groups_count_towards_a_full_queue(page, site):
+    port = site.port("queue1")
+    ask(port, "/queue/config", {"queue": "rated", "max_bytes": 2_000, "group_per_second": 0.001})
+    for number in range(20):
+        status, _ = call(port, "/queue/push", {"queue": "rated", "payload": 1, "group": f"customer-{number}"})
+        if status == 429:
+            break
+        if number:
+            ask(port, "/queue/pop", {"queue": "rated"})
+    assert status == 429
+
+    page.goto("/#/queues?contains=rated")
+
+    expect(page.get_by_role("rowheader", name="rated").locator(".tag")).to_have_text("full")

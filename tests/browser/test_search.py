@@ -1,10 +1,12 @@
 """Tests the search across locks, queues and cache keys."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from playwright.sync_api import expect
 
 from tests.browser.tools import SCRIPT, error_of, replace_responses
-from tests.cluster.tools import ask
+from tests.cluster.tools import ask, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -39,6 +41,24 @@ def test_many_results_have_pages(page, site):
     page.get_by_role("button", name="Next page").click()
 
     expect(page.get_by_role("main").get_by_role("link")).to_have_text(["20-paged"])
+    # The cursor of the second page would skip this key.
+    page.get_by_role("searchbox").fill("03-paged")
+    expect(page.get_by_role("main").get_by_role("link")).to_have_text(["03-paged"])
+
+
+@pytest.mark.nightly
+def test_lock_that_only_waiters_block_is_found(page, site):
+    port, holder = site.port("node1"), {"key": "found:taken", "client_id": "host-a"}
+    both = {"locks": [{"key": "found:taken"}, {"key": "found:awaited"}], "client_id": "host-b", "wait": 60, "ttl": 1}
+    ask(port, "/lock/acquire", holder)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(ask, port, "/lock/acquire_many", both, timeout_seconds=70)
+        wait_until(lambda: ask(port, "/lock/status?key=found:awaited")[1]["queue_length"])
+
+        page.goto("/#/search?text=found:awaited")
+
+        expect(page.get_by_text("0 holders, 1 waiting")).to_be_visible()
+        ask(port, "/lock/release", holder)
 
 
 @pytest.mark.nightly

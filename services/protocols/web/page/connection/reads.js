@@ -8,7 +8,7 @@ const READS = new Set([
   "lock.graph", "lock.history", "lock.list", "lock.status",
   "node.backups", "node.elections", "node.history", "node.livez", "node.log", "node.status",
   "queue.exceptions", "queue.groups", "queue.history", "queue.list", "queue.moves", "queue.peek", "queue.schedules",
-  "queue.stats", "queue.sweeps",
+  "queue.sources", "queue.stats", "queue.sweeps",
 ]);
 
 const PERMIT = Symbol("permit");

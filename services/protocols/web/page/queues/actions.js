@@ -1,75 +1,82 @@
-// Actions on a whole queue: send a message, purge and delete.
+// Actions on a whole queue: send a message, pause, resume and delete.
 
-import { html, useEffect, useRef, useState } from "../../vendor/htm-preact/standalone.module.js";
-import { parseWritten } from "../connection/json.js";
-import { AskFirst, Problem } from "../shared/components.js";
-import { plural } from "../shared/format.js";
-import { Name, visible } from "../shared/names.js";
+import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { parseField } from "../connection/json.js";
+import { Action } from "../shared/action.js";
+import { count, plural } from "../shared/format.js";
+import { visible } from "../shared/names.js";
 import { change } from "../shared/route.js";
-import { Sweeps, sweep } from "./sweeps.js";
+import { CLOSED } from "./links.js";
+import { Subject, configPlan, unlessKnown } from "./plans.js";
+import { sweepPlan } from "./sweeps.js";
 
-/**
- * `is` is the response of `/queue/stats`. `tell` is called with a message about the completed action. `pin(is)` stops
- * the updates of `is` until `pin(null)`.
- */
-export function Actions({ site, queue, is, tell, pin }) {
-  const [payload, setPayload] = useState('"test"');
-  const [problem, setProblem] = useState(null);
-  const name = html`<strong><${Name} of=${queue} /></strong>`;
-  const send = async () => {
-    const { msg_id: id } = await site.ask("queue.push", { queue, payload: parseWritten(payload) });
-    tell(`Message ${id} is in the queue.`);
-  };
-  const pause = async (paused) => {
-    await site.ask("queue.config", { queue, paused });
-    tell(null);
-  };
-  /** True while the dialog of a started delete is open. */
-  const isWatching = useRef(false);
-  const stopWatching = () => {
-    isWatching.current = false;
-    pin(null);
-  };
-  useEffect(() => stopWatching, []);
-  const remove = async () => {
-    // The queue stops existing in the first step, but its dialog has to show the progress until the last.
-    isWatching.current = true;
-    pin(is);
-    // Use `force` only if the confirmation dialog warned about in-flight messages.
-    const answer = await sweep(site, "queue.delete", { queue, force: is.in_flight > 0 });
-    if (!answer.ok) {
-      stopWatching();
-      throw new Error("Messages are now in flight. Nothing was deleted.");
-    }
-    if (answer.schedules) tell(`The queue is deleted. These schedules will recreate it: ${visible(answer.schedules.join(", "))}.`);
-    else if (isWatching.current) change({ queue: "", state: "", text: "", from: "" });
-  };
-  const held = is.ready + is.delayed + is.dead + is.in_flight;
+/** `is` is the response of `/queue/stats`. `group` is the message group that the page shows, if any. */
+export function Actions({ site, scope, is, group }) {
+  const isStopped = is.settings.paused || is.held_for_s;
   return html`
     ${site.may("client") ? html`
-      <${AskFirst} name="Send a message" yes="Send" onYes=${send}>
-        <label>Payload, as JSON <textarea class="mono" rows="4" spellcheck="false" value=${payload}
-          onInput=${(event) => setPayload(event.target.value)}></textarea></label>
-        <p>Consumers of ${name} get it as usual.</p>
-      <//>
-      ${!is.exists ? null : is.settings.paused || is.held_for_s ? html`<button onClick=${() => pause(false).then(() => setProblem(null), setProblem)}>Resume queue</button>`
-        : html`<${AskFirst} name="Pause queue" onYes=${() => pause(true)}>
-          <p>${name} delivers nothing until it is resumed. Consumers can finish their current messages. New
-            messages are accepted.</p><//>`}` : null}
-    ${is.exists && site.may("admin") ? html`<${AskFirst} name="Delete queue" isDangerous onYes=${remove} onClose=${stopWatching}>
-      <p>${name} is deleted permanently, with its settings and ${plural(held, "message")}.
-        ${is.in_flight ? ` In flight: ${is.in_flight}. Their consumers are not notified and keep working.` : ""}</p>
-      <${Sweeps} site=${site} queue=${queue} /><//>` : null}
-    <${Problem} error=${problem} />`;
+      <${Action} id="send-message" name="Send a message" scope=${scope} form=${{ payload: '"test"', group: group ?? "" }}
+        plan=${(typed, bind) => sendPlan(is, typed, bind)} />
+      ${!is.exists ? null : isStopped ? html`<${Action} id="resume-queue" name="Resume queue" scope=${scope} plan=${() => resumePlan(is)} />`
+        : html`<${Action} id="pause-queue" name="Pause queue" scope=${scope} plan=${() => pausePlan(is)} />`}` : null}
+    ${is.exists && site.may("admin") ? html`
+      <${Action} id="delete-queue" name="Delete queue" scope=${scope} isDangerous plan=${() => deletePlan(site, scope, is)} />` : null}`;
 }
 
-/** Button that drops all messages in one state. `label` is the display name of the state. */
-export function Purge({ site, queue, state, label, count, tell }) {
-  const purge = async () => {
-    const { purged } = await sweep(site, "queue.purge", { queue, state });
-    tell(`${plural(purged, "message")} dropped.`);
+function sendPlan({ queue, exists, settings }, typed, bind) {
+  const { value: payload, obstacle } = parseField(typed.payload);
+  const name = html`<${Subject} queue=${queue} />`;
+  return {
+    yes: "Send",
+    says: html`
+      <label>Payload, as JSON <textarea class="mono" rows="4" spellcheck="false" ...${bind("payload")}></textarea></label>
+      <div class="fields"><label>Message group, optional <input spellcheck="false" autocomplete="off" ...${bind("group")} /></label></div>
+      <p>${!exists ? html`This creates the queue ${name}.`
+        : settings.paused ? html`The message waits in ${name} until the queue is resumed.`
+        : html`Consumers of ${name} get it as usual.`}</p>`,
+    obstacle,
+    requests: [{ operation: "queue.push", body: { queue, payload, group: typed.group || undefined } }],
+    run: async (send) => `Message ${(await send()).msg_id} was sent.`,
   };
-  return html`<${AskFirst} name="Purge ${label}" isDangerous onYes=${purge}>
-    <p>${plural(count, "message")} of <strong><${Name} of=${queue} /></strong> will be deleted permanently: all under "${label}", on
-      all pages.</p><${Sweeps} site=${site} queue=${queue} /><//>`;
+}
+
+function pausePlan({ queue, settings_version: version }) {
+  return {
+    says: html`<p><${Subject} queue=${queue} /> delivers nothing until it is resumed. Consumers can finish their current
+      messages. New messages are accepted, and waiting ones can still expire.</p>`,
+    ...configPlan({ queue, paused: true }, version),
+    run: (send) => send().then(() => "The queue is paused."),
+  };
+}
+
+function resumePlan({ queue, settings_version: version }) {
+  return {
+    says: html`<p><${Subject} queue=${queue} /> delivers messages again. This ends its pause and any worker's hold on the
+      whole queue. Paused message groups stay paused.</p>`,
+    ...configPlan({ queue, paused: false }, version),
+    run: (send) => send().then(() => "The queue is resumed."),
+  };
+}
+
+function deletePlan(site, scope, is) {
+  const { queue, mark, in_flight: inFlight } = is;
+  const report = ({ deleted, schedules }) => {
+    if (!deleted) return "The queue was already deleted.";
+    if (schedules) return `The queue is deleted. These schedules will recreate it: ${visible(schedules.join(", "))}.`;
+    if (!scope.isOver) change(CLOSED);
+    return null;
+  };
+  return {
+    says: html`<p><${Subject} queue=${queue} /> is deleted permanently, with its settings and ${
+      plural(is.ready + is.delayed + is.dead + inFlight, "message")}, in all message groups.
+      ${inFlight ? ` In flight: ${count(inFlight)}. Their consumers keep working.` : ""}
+      ${is.dead_elsewhere ? html` Its dead letters in <${Subject} queue=${is.settings.dead_letter_queue} /> stay there.` : null}</p>`,
+    obstacle: unlessKnown(mark),
+    // Use `force` only if the dialog warns about in-flight messages.
+    ...sweepPlan(site, "queue.delete", { queue, as_of: mark, force: inFlight > 0 }, report),
+    refusals: {
+      in_flight: "Messages are now in flight. Nothing was deleted.",
+      changed: "The queue has newer messages than this dialog has counted. Nothing was deleted. Stop the senders, and try again.",
+    },
+  };
 }

@@ -1,9 +1,15 @@
-// Moves messages from a dead-letter queue back to their original queues.
+// Shows where the messages of a dead-letter queue came from, and moves them back.
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
-import { AskFirst, Problem, useAnswer } from "../shared/components.js";
+import { Action } from "../shared/action.js";
+import { Problem, useAnswer } from "../shared/components.js";
 import { count, plural } from "../shared/format.js";
 import { Name } from "../shared/names.js";
+import { toChanged } from "./links.js";
+import { OLD_MARK, Subject, unlessKnown } from "./plans.js";
+
+/** The number of sources that are listed. Each message also links to its source. */
+const SOURCES_MAX = 10;
 
 /** Explanations for the `trouble` field of a stopped move. */
 const TROUBLES = {
@@ -12,24 +18,56 @@ const TROUBLES = {
   queue_full: "The next message's queue is full, or has too many dead letters.",
 };
 
-/** `ready` is the number of ready messages. `tell` is called with a message about the completed action. */
-export function Returning({ site, queue, ready, tell }) {
-  const { answer, problem, again } = useAnswer(site, "queue.moves", { queue });
-  const last = answer?.moves[0];
-  const isRunning = last?.state === "running";
-  const begin = async () => {
-    const begun = await site.ask("queue.move", { queue });
-    again();
-    tell(begun.ok ? `${plural(begun.count, "message")} on the way back.` : "A move is already running.");
-  };
+/** `counts` is the response of `/queue/stats` for the queue or the group of `query`. */
+export function Returning({ site, scope, query, counts }) {
+  const { queue, group, source, text } = query;
+  const moves = useAnswer(site, "queue.moves", { queue });
+  const { answer: found } = useAnswer(site, "queue.sources", { queue, limit: SOURCES_MAX }, { isOptional: true });
+  const last = moves.answer?.moves[0];
+  // A limit on the number of moved messages is true only together with the mark of the same response.
+  const ofSource = found?.sources.find((each) => each.source === source)?.count;
+  const bound = ofSource < counts.ready ? { ready: ofSource, mark: found.mark } : counts;
+  const name = `Send back all ${source ? "from this source" : count(counts.ready)}${group ? " of this group" : ""}`;
+  const hint = text ? "This affects messages that the search hides. Clear the search first." : null;
   return html`<div class="title">
-    <p>Dead letters of other queues come here.
-      ${isRunning || last?.trouble ? ` ${count(last.moved)} of ${count(last.count)} were moved. ${TROUBLES[last.trouble] ?? ""}` : ""}
-      ${last?.blocked ? " The rest wait for an earlier message of their group." : ""}</p>
-    ${site.may("admin") ? html`<span class="end">
-      <${AskFirst} name="Send back all ${count(ready)}" yes="Send back" disabled=${isRunning} onYes=${begin}>
-        <p>${plural(ready, "message")} of <strong><${Name} of=${queue} /></strong>${
-          " will be delivered again, each in the queue that it came from."}</p><//></span>` : null}
-    <${Problem} error=${problem} />
-  </div>`;
+      <p>${source ? "These messages can return to the queue in which they failed." : "This queue has dead letters of other queues."}
+        ${found && !source && !group ? html` <${Sources} found=${found} />` : null}</p>
+      ${site.may("admin") ? html`<span class="end"><${Action} id="move-back" name=${name} scope=${scope} hint=${hint}
+        disabled=${Boolean(hint) || last?.state === "running" || !counts.ready} plan=${() => movePlan(query, bound)} /></span>` : null}
+    </div>
+    ${last?.state === "running" || last?.trouble ? html`<${Progress} move=${last} />` : null}
+    <${Problem} error=${moves.problem} />`;
+}
+
+function Sources({ found: { sources, source_count: all } }) {
+  return html`Show only those from ${sources.map((each, index) => html`${index ? ", " : ""}<a href=${toChanged({ source: each.source })}>
+    <${Name} of=${each.source} /> (${count(each.count)})</a>`)}.${
+    all > sources.length ? ` Not listed: ${plural(all - sources.length, "source")}.` : ""}`;
+}
+
+function Progress({ move }) {
+  return html`<p class="quiet" role="status">${move.trouble ? "The last move has stopped" : "A move is running"}${
+    move.source ? html`, for the source <${Name} of=${move.source} />` : null}${
+    move.group ? html`, for the message group <${Name} of=${move.group} />` : null}. Moved: ${count(move.moved)} of at most ${
+    count(move.count)}. ${TROUBLES[move.trouble] ?? ""}${move.blocked ? "The rest wait for an earlier message of their group." : ""}</p>`;
+}
+
+function movePlan({ queue, group, source }, { ready, mark }) {
+  const subject = html`<${Subject} queue=${queue} group=${group} />`;
+  return {
+    yes: "Send back",
+    says: html`<p>${source
+      ? html`All ready messages of ${subject} that came from <${Subject} queue=${source} /> return to that queue, and will be
+        delivered again: at most ${count(ready)}. Those of other sources stay.`
+      : html`${plural(ready, "ready message")} of ${subject} will be delivered again, each in the queue that it came from: all, on
+        all pages.`}</p>
+      <p>Messages that arrive from now on stay.</p>`,
+    obstacle: unlessKnown(mark),
+    requests: [{ operation: "queue.move", body: { queue, group, source, as_of: mark } }],
+    refusals: { changed: OLD_MARK, under_way: "Another move from this queue is running. Nothing was changed. Try again after its end." },
+    run: async (send) => {
+      const begun = await send();
+      return begun.count ? `At most ${plural(begun.count, "message")} on the way back.` : "No message was left to send back.";
+    },
+  };
 }

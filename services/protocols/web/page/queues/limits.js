@@ -1,13 +1,9 @@
-// Shows which delivery limit holds back the messages of a queue, and the exceptions of its message groups.
+// Shows what stops a queue from accepting or delivering messages. `is` is the response of `/queue/stats`.
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
-import { Countdown, Pager, Problem, Tag, useAnswer } from "../shared/components.js";
-import { count } from "../shared/format.js";
-import { Name } from "../shared/names.js";
-import { change, withoutEmpty } from "../shared/route.js";
-
-const ROWS_MAX = 20;
-const UNIT_SECONDS = { s: 1, m: 60, h: 3600, d: 86_400 };
+import { Tag } from "../shared/components.js";
+import { duration } from "../shared/format.js";
+import { toQueue } from "./links.js";
 
 /** The values of `limited_by`. A paused queue has its own tag. */
 const WORDS = {
@@ -21,45 +17,31 @@ const WORDS = {
   group_per_second: "a message group's rate limit",
 };
 
+/** True if more than the order within a message group can hold a message back. */
+export function hasLimits({ settings, exceptions }) {
+  return Boolean(settings.concurrency || settings.per_second || settings.group_per_second
+    || (settings.group_concurrency ?? 1) !== 1 || exceptions);
+}
+
 /**
- * Returns the limit that holds back the oldest message in words, or null. `is` is the response of `/queue/stats`. The
+ * Returns the limit that holds back the oldest message in words, or null. `limit` can be that of one message group. The
  * order within a message group counts only in a queue that has limits.
  */
-export function limitOf({ limited_by: limit, settings, exceptions }) {
-  const hasLimits = settings.concurrency || settings.per_second || settings.group_per_second
-    || (settings.group_concurrency ?? 1) !== 1 || exceptions;
-  if (!limit || limit === "paused" || (limit === "group_concurrency" && !hasLimits)) return null;
+export function limitOf(is, limit = is.limited_by) {
+  if (!limit || limit === "paused" || (limit === "group_concurrency" && !hasLimits(is))) return null;
   return WORDS[limit] ?? limit;
 }
 
-export const most = (value) => (value ? count(value) : "no limit");
-
-/** Formats a limit on a rate, with the shortest unit that gives a whole number. */
-export function mostPerTime(perSecond) {
-  if (!perSecond) return "no limit";
-  const isWhole = (number) => Math.abs(number - Math.round(number)) < number * 1e-9;
-  const unit = Object.keys(UNIT_SECONDS).find((each) => isWhole(perSecond * UNIT_SECONDS[each]));
-  return unit ? `${count(Math.round(perSecond * UNIT_SECONDS[unit]))}/${unit}` : `${perSecond}/s`;
+/** Tags a queue that has no room for another message of its average size, or too many dead letters. */
+export function Full({ is }) {
+  if (is.dead_fullness > 1) return html` <${Tag} kind="gone">full of dead letters<//>`;
+  const held = is.ready + is.in_flight + is.delayed;
+  const size = is.bytes - is.dead_bytes;
+  const needed = size + size / Math.max(1, held) + (is.rate_bytes ?? 0);
+  return held >= is.settings.max_messages || needed > is.settings.max_bytes ? html` <${Tag} kind="gone">full<//>` : null;
 }
 
-export function Exceptions({ site, asked }) {
-  const body = withoutEmpty({ queue: asked.queue, after: asked.from, limit: ROWS_MAX });
-  const { answer, problem, at } = useAnswer(site, "queue.exceptions", body);
-  const own = (value, say) => (value === null ? "–" : say(value));
-  return html`
-    <${Problem} error=${problem} />
-    ${answer ? html`<p class="quiet">${answer.exceptions.length ? "These message groups have an exception or a hold. A dash means the default."
-      : asked.from || answer.next ? "This page has no exceptions." : "No message group has an exception or a hold."}</p>` : null}
-    ${answer?.exceptions.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Exceptions"><table class="stacked">
-      <thead><tr><th scope="col">Message group</th>${["Concurrency", "Rate", "Burst", "Held for"].map((name) => html`
-        <th scope="col" class="number">${name}</th>`)}</tr></thead>
-      <tbody>${answer.exceptions.map((each) => html`<tr key=${each.group}>
-        <th scope="row"><${Name} of=${each.group} />${each.paused ? html` <${Tag} kind="paused">paused<//>` : null}</th>
-        <td class="number" data-name="Concurrency">${own(each.concurrency, most)}</td>
-        <td class="number" data-name="Rate">${own(each.per_second, mostPerTime)}</td>
-        <td class="number" data-name="Burst">${count(each.burst)}</td>
-        <td class="number" data-name="Held for">${each.held_for_s ? html`<${Countdown} seconds=${each.held_for_s} at=${at} />` : "no hold"}</td>
-      </tr>`)}</tbody>
-    </table></div>` : null}
-    <${Pager} after=${asked.from} next=${answer?.next} onGo=${(next) => change({ from: next })} label="Pages of the exceptions" />`;
+/** Links to the message that has been held or snoozed longest. If it is not delayed at the moment, that tab links to it. */
+export function LongestSnoozed({ is: { queue, longest_snoozed_id: id, longest_snoozed_s: seconds } }) {
+  return html`<a href=${toQueue(queue, { state: "delayed", text: id })}>message ${id}</a> held or snoozed for ${duration(seconds)}`;
 }

@@ -1,23 +1,35 @@
-// Runs a redrive, purge or delete to its end, and shows its progress.
+// Plans a redrive, purge or delete, waits for its end, and shows its progress.
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { useAnswer } from "../shared/components.js";
 import { count } from "../shared/format.js";
+import { Name } from "../shared/names.js";
+import { OLD_MARK } from "./plans.js";
 
 const POLL_MS = 300;
 /** Timeout of a purge, which waits for earlier redrives. */
 const BLOCKING_SECONDS_MAX = 600;
 const VERBS = { purge: "Purging", delete: "Deleting", redrive: "Sending back", change_delay: "Changing delays" };
 
-/** Returns the response that the operation has at its end. */
-export async function sweep(site, operation, body) {
+/**
+ * Returns the parts of a plan that runs a sweep. `report` gets the response that the operation has at its end, and
+ * returns the status text.
+ */
+export function sweepPlan(site, operation, body, report) {
   const wait = operation === "queue.purge" ? BLOCKING_SECONDS_MAX : 0;
-  const answer = await site.ask(operation, { ...body, background: true }, { wait });
+  return {
+    requests: [{ operation, body: { ...body, background: true }, wait }],
+    refusals: { changed: OLD_MARK },
+    progress: html`<${Sweeps} site=${site} queue=${body.queue} />`,
+    run: async (send) => report(await finish(site, operation, body, await send())),
+  };
+}
+
+async function finish(site, operation, { queue, group }, answer) {
   if (!answer.sweep_id) return answer;
-  const { queue } = body;
   const { done, limit } = await waitEnd(site, { queue, sweep_id: answer.sweep_id });
   if (operation !== "queue.redrive") return { ...answer, purged: done };
-  return { ...answer, moved: done, limit, dead: (await site.ask("queue.stats", { queue })).dead };
+  return { ...answer, moved: done, limit, dead: (await site.ask("queue.stats", { queue, group })).dead };
 }
 
 async function waitEnd(site, query) {
@@ -33,5 +45,7 @@ async function waitEnd(site, query) {
 export function Sweeps({ site, queue }) {
   const { answer } = useAnswer(site, "queue.sweeps", { queue }, { every: 1000 });
   return (answer?.sweeps ?? []).filter(({ state }) => state === "running").map((each) => html`
-    <p role="status" key=${each.sweep_id}>${VERBS[each.operation]}: ${count(each.done)} of ${count(each.count)} messages.</p>`);
+    <p role="status" key=${each.sweep_id}>${VERBS[each.operation]}${
+      each.group ? html` in the message group <${Name} of=${each.group} />` : null}: ${count(each.done)} of at most ${
+      count(each.count)} messages.</p>`);
 }

@@ -1,13 +1,15 @@
 // The queues view: the statistics of each queue and the messages of one queue. Viewing never delivers a message.
 
 import { html, useRef } from "../../vendor/htm-preact/standalone.module.js";
-import { Pager, Problem, Tag, useAnswer } from "../shared/components.js";
+import { Problem, Tag, useAnswer } from "../shared/components.js";
 import { Filter, SortBy } from "../shared/filter_and_sort.js";
 import { count, duration, plural, rate } from "../shared/format.js";
 import { Name } from "../shared/names.js";
-import { change, to, withoutEmpty } from "../shared/route.js";
-import { limitOf } from "./limits.js";
-import { Full, Messages, toQueue } from "./messages.js";
+import { to, withoutEmpty } from "../shared/route.js";
+import { Pager, useScope } from "../shared/scope.js";
+import { QueueDetails } from "./details.js";
+import { Full, LongestSnoozed, limitOf } from "./limits.js";
+import { toQueue } from "./links.js";
 import { Schedules } from "./schedules.js";
 
 const ROWS_MAX = 50;
@@ -32,13 +34,14 @@ export function Queues({ site, asked }) {
     </div>
     ${isSchedules ? html`<${Schedules} site=${site} asked=${asked} />` : html`
       <${List} site=${site} asked=${asked} />
-      ${asked.queue ? html`<${Messages} key=${asked.queue} site=${site} asked=${asked} />` : null}`}`;
+      ${asked.queue ? html`<${QueueDetails} key=${asked.queue} site=${site} asked=${asked} />` : null}`}`;
 }
 
 function List({ site, asked }) {
   const { contains } = asked;
   const sort = asked.sort === "dead" ? "dead_letters" : asked.sort;
-  const body = withoutEmpty({ contains, sort, after: asked.after, limit: ROWS_MAX, totals: true });
+  const scope = useScope({ contains, sort });
+  const body = withoutEmpty({ contains, sort, after: scope.after, limit: ROWS_MAX, totals: true });
   const { answer, isOld, problem, at } = useAnswer(site, "queue.list", body, { isKept: true });
   const measured = useRates(answer?.queues, at);
   const rates = problem ? {} : measured;
@@ -48,8 +51,8 @@ function List({ site, asked }) {
       ${answer ? html`<${Totals} of=${answer.totals} asked=${asked} />` : null}
     </div>
     <${Problem} error=${problem} />
-    ${answer && !isOld && !answer.queues.length ? html`<p class="quiet">There is no queue${
-      contains ? " with a matching name" : " yet. The first message creates one"}.</p>` : null}
+    ${answer && !isOld && !answer.queues.length ? html`<p class="quiet">${scope.after ? "This page has no queues."
+      : contains ? "There is no queue with a matching name." : "There is no queue yet. The first message creates one."}</p>` : null}
     ${answer?.queues.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="All queues"><table class="queues stacked">
       <thead><tr>
         ${Object.entries(COLUMNS).map(([by, name]) => html`<${SortBy} by=${by} asked=${asked}>${name}<//>`)}
@@ -57,9 +60,10 @@ function List({ site, asked }) {
         <th scope="col" class="number">Done</th>
       </tr></thead>
       <tbody>${answer.queues.map((each) => html`<tr key=${each.queue} class=${each.queue === asked.queue ? "chosen" : null}>
-        <th scope="row"><a href=${toQueue(each.queue, OPENED[asked.sort])}><${Name} of=${each.queue} /></a>
+        <th scope="row"><a href=${toQueue(each.queue, { state: OPENED[asked.sort] })}><${Name} of=${each.queue} /></a>
           ${each.settings.paused ? html` <${Tag} kind="paused">paused<//>` : null}<${Full} is=${each} />
-          ${limitOf(each) ? html`<div class="quiet">limited by ${limitOf(each)}</div>` : null}</th>
+          ${limitOf(each) ? html`<div class="quiet">limited by ${limitOf(each)}</div>` : null}
+          ${each.longest_snoozed_id ? html`<div class="quiet"><${LongestSnoozed} is=${each} /></div>` : null}</th>
         <td class="number" data-name="Dead letters"><${DeadLetters} of=${each} /></td>
         <td class="number" data-name="Ready">${count(each.ready)}</td>
         <td class="number" data-name="Oldest">${duration(each.oldest_age_s)}</td>
@@ -70,22 +74,23 @@ function List({ site, asked }) {
         <td class="number" data-name="Done">${rate(rates[each.queue]?.acknowledged)}</td>
       </tr>`)}</tbody>
     </table></div>` : null}
-    <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => isOld || change({ after })} />
+    <${Pager} scope=${scope} next=${answer?.next} isOld=${isOld} />
   </section>`;
 }
 
 /** Shows the number of dead letters. Each part links to the queue that stores it. */
 function DeadLetters({ of: { queue, dead, dead_elsewhere: moved, settings } }) {
-  const here = html`<a href=${toQueue(queue, "dead")}>${count(dead)}</a>`;
+  const here = html`<a href=${toQueue(queue, { state: "dead" })}>${count(dead)}</a>`;
   if (!moved) return dead ? here : 0;
-  return html`${dead ? html`${here} + ` : null}<a href=${toQueue(settings.dead_letter_queue)}>${count(moved)} elsewhere</a>`;
+  const there = toQueue(settings.dead_letter_queue, { state: "ready", source: queue });
+  return html`${dead ? html`${here} + ` : null}<a href=${there}>${count(moved)} elsewhere</a>`;
 }
 
 function Totals({ of, asked }) {
   const number = of.dead + (of.dead_elsewhere ?? 0);
   const dead = plural(number, "dead letter");
   return html`<p>${plural(of.queues, "queue")}: ${count(of.ready)} ready, ${count(of.in_flight)} in flight, ${
-    count(of.delayed)} delayed, ${number ? html`<a href=${to("queues", { ...asked, sort: "dead", after: "" })}>${dead}</a>` : dead}</p>`;
+    count(of.delayed)} delayed, ${number ? html`<a href=${to("queues", { ...asked, sort: "dead" })}>${dead}</a>` : dead}</p>`;
 }
 
 /** Returns the messages per second of each queue, computed from the counters of the last two responses. */

@@ -1,0 +1,27 @@
+// Names what a dialog is about, and binds its request to exactly that.
+
+import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { Name } from "../shared/names.js";
+
+/** The cluster refuses a mark that it gave out before its upgrade ended. */
+export const OLD_MARK = "The cluster cannot tell which messages this dialog has counted. Nothing was changed. Finish any upgrade, and try again.";
+
+/** Names a queue, or one of its message groups. */
+export function Subject({ queue, group }) {
+  return html`${group ? html`the message group <strong><${Name} of=${group} /></strong> in ` : null}<strong><${Name} of=${queue} /></strong>`;
+}
+
+/** Returns the obstacle of a plan if an older node has not reported the value of its precondition. */
+export function unlessKnown(precondition) {
+  return precondition === undefined ? "This needs a newer release on all nodes. Finish the upgrade first." : null;
+}
+
+/** Returns the parts of a plan that changes settings, but only if they still have the `settings_version` that was shown. */
+export function configPlan(body, version, wait = 0) {
+  const what = body.group ? "The exception of this group, or its queue," : "The queue or its settings";
+  return {
+    obstacle: unlessKnown(version),
+    requests: [{ operation: "queue.config", body: { ...body, if_version: version }, wait }],
+    refusals: { changed: `${what} changed after this dialog opened. Nothing was saved. Close the dialog, and check the new state.` },
+  };
+}
