@@ -1,6 +1,7 @@
 """Tests how an operator works with one customer: a message group, or one source of a shared dead-letter queue."""
 
 import re
+from collections.abc import Iterator
 from urllib.parse import quote
 
 import pytest
@@ -16,8 +17,12 @@ CUSTOMER = f"?&#{SCRIPT}"
 
 
 @pytest.fixture
-def port(site) -> int:
-    return site.port("queue1")
+def port(site) -> Iterator[int]:
+    """Deletes the test's queues afterwards, because other tests expect theirs on the first page of the list."""
+    port = site.port("queue1")
+    yield port
+    for each in ask(port, "/queue/list?prefix=one-")[1]["queues"]:
+        ask(port, "/queue/delete", {"queue": each["queue"], "force": True})
 
 
 def fill(port: int, queue: str, sizes: dict[str, int]) -> None:

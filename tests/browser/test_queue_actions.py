@@ -1,6 +1,7 @@
 """Tests that each action of the queue view affects only what the page showed, and that it reports the true result."""
 
 import re
+from collections.abc import Iterator
 
 import pytest
 from playwright.sync_api import Locator, Page, expect
@@ -12,8 +13,12 @@ pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 
 @pytest.fixture
-def port(site) -> int:
-    return site.port("queue1")
+def port(site) -> Iterator[int]:
+    """Deletes the test's queues afterwards, because other tests expect theirs on the first page of the list."""
+    port = site.port("queue1")
+    yield port
+    for each in ask(port, "/queue/list?prefix=act-")[1]["queues"]:
+        ask(port, "/queue/delete", {"queue": each["queue"], "force": True})
 
 
 def send(port: int, queue: str, *payloads: object) -> list[str]:

@@ -43,5 +43,6 @@ export function Full({ is }) {
 
 /** Links to the message that has been held or snoozed longest. If it is not delayed at the moment, that tab links to it. */
 export function LongestSnoozed({ is: { queue, longest_snoozed_id: id, longest_snoozed_s: seconds } }) {
-  return html`<a href=${toQueue(queue, { state: "delayed", text: id })}>message ${id}</a> held or snoozed for ${duration(seconds)}`;
+  return html`<a href=${toQueue(queue, { state: "delayed", text: id })}>message ${id}</a> held or snoozed for <span
+    class="unbroken">${duration(seconds)}</span>`;
 }
