@@ -163,7 +163,7 @@ async def read_rows(call: Call[CacheMachine], keys: Sequence[str]) -> Mapping[st
     if lines := await _read_shared(call, coherence, keys):
         _count_reads(call.context, [_ABSENT for line in lines.values() if line is None], len(lines))
         return lines
-    rows: dict[str, Row | None] = {key: (held := coherence.hit(key)) and held.line for key in keys}
+    rows: dict[str, Row | None] = {key: held.line if (held := coherence.hit(key)) else None for key in keys}
     results = await _read_through_log(call, coherence, [key for key, row in rows.items() if row is None])
     for key, result in results.items():
         if (value := result["val"]) is not None:
