@@ -24,6 +24,7 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import UpOption
 from tests.cluster.tools import Cluster, ask, cluster_in, free_port_offset
 
 FOLDER = Path(__file__).parent
+CHROMIUM = shutil.which("chromium") or shutil.which("chromium-headless-shell")
 WIDE = (1280, 860)
 #: Time for a view to finish loading.
 SETTLE_MS = 2_500
@@ -103,7 +104,7 @@ def main(names: list[str]) -> None:
         site = Cluster(surroundings, up(surroundings, request), request.port_offset)
         is_filled = False
         with sync_playwright() as playwright:
-            browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
+            browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
             for name, picture in PICTURES.items():
                 if names and name not in names:
                     continue

@@ -170,9 +170,9 @@ def test_dead_letters_show_their_reason_and_are_redriven_with_counts(page, site)
     page.get_by_role("checkbox", name=re.compile(r"Choose \d")).first.check()
     press(page, "Send back the 1 chosen", "Send back")
 
-    expect(page.get_by_text("1 message sent back. Dead letters: 3 before, 2 now.")).to_be_visible()
+    expect(page.get_by_text("1 message sent back. Dead letters left: 2.")).to_be_visible()
     press(page, "Send back all 2", "Send back")
-    expect(page.get_by_text("2 messages sent back. Dead letters: 2 before, 0 now.")).to_be_visible()
+    expect(page.get_by_text("2 messages sent back. Dead letters left: 0.")).to_be_visible()
     expect(page.get_by_role("link", name="Ready 3")).to_be_visible()
     expect(page.get_by_role("link", name="Dead letters 0")).to_have_attribute("aria-current", "page")
 
@@ -191,7 +191,7 @@ def test_pausing_a_queue_needs_confirmation_but_freezing_the_page_does_not(page,
     assert not ask(queue, "/queue/stats?queue=orders")[1]["settings"]["paused"]
 
     press(page, "Pause queue")
-    page.get_by_role("button", name="Resume queue").click()
+    press(page, "Resume queue")
     expect(page.get_by_role("button", name="Pause queue")).to_be_visible()
 
 

@@ -1,6 +1,7 @@
 // Client for the stream: concurrent requests to a node over one WebSocket (docs/reference/http-api.md, "The stream").
 
 import { parse, stringify } from "./json.js";
+import { checkPermitted } from "./reads.js";
 
 /** Number of events that a node may send before the page grants more credit. */
 const CREDIT = 200;
@@ -62,8 +63,9 @@ export class Stream {
     this.#end();
   }
 
-  /** Sends a request and returns the response. Rejects with `Refused` or `Lost`. */
-  ask(operation, body = {}, { key, wait = 0, within = ANSWER_MS_MAX } = {}) {
+  /** Sends a request and returns the response. Rejects with `Refused` or `Lost`. A change needs the `permit`. */
+  ask(operation, body = {}, { key, wait = 0, within = ANSWER_MS_MAX, permit } = {}) {
+    checkPermitted(operation, body, permit);
     const { promise, resolve, reject } = Promise.withResolvers();
     const id = this.#send(operation, body, key ? { idempotency_key: key } : {}, { done: resolve, fail: reject });
     const timer = setTimeout(() => {
@@ -78,6 +80,7 @@ export class Stream {
    * `end` with an error or with no argument.
    */
   follow(operation, body, tell, end) {
+    checkPermitted(operation, body);
     let handled = 0;
     const event = ({ event: name, data }) => {
       tell(name, data);

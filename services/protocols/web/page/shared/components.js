@@ -67,12 +67,11 @@ export function useAnswer(site, operation, body, { every = 2000, node, group, is
 }
 
 /**
- * Polls an operation at each connected node of `nodes`. Returns `{answers, problems, again}`, each by node id. A node
+ * Polls an operation at each connected node of `nodes`. Returns `{answers, problems}`, each by node id. A node
  * is in neither until it has responded. The last response of a node that fails is dropped.
  */
 export function useAnswers(site, nodes, operation, body, every = 5000) {
   const [found, setFound] = useState({});
-  const [round, setRound] = useState(0);
   const asked = JSON.stringify([operation, body]);
   const ids = nodes.filter(({ stream }) => stream).map(({ id }) => id);
   useEffect(() => {
@@ -88,10 +87,10 @@ export function useAnswers(site, nodes, operation, body, every = 5000) {
       isOver = true;
       clearInterval(timer);
     };
-  }, [site, asked, ids.join(), round, site.round]);
+  }, [site, asked, ids.join(), site.round]);
   const all = (field) => Object.fromEntries(
     ids.filter((id) => found[id]?.asked === asked && found[id][field]).map((id) => [id, found[id][field]]));
-  return { answers: all("answer"), problems: all("problem"), again: () => setRound((before) => before + 1) };
+  return { answers: all("answer"), problems: all("problem") };
 }
 
 /** Names the nodes whose rows are missing in a table of `useAnswers`, once for each cause. */
@@ -99,11 +98,6 @@ export function Missing({ what, nodes, problems }) {
   const causeOf = ({ id, isGone }) => (isGone ? "The page is not connected." : problems[id] ? explain(problems[id]) : "");
   return Object.entries(Object.groupBy(nodes, causeOf)).filter(([cause]) => cause).map(([cause, those]) => html`
     <${Problem} key=${cause} error=${new Error(`The ${what} of ${those.map(({ id }) => id).join(", ")} are not shown. ${cause}`)} />`);
-}
-
-/** The message about a completed action. */
-export function Done({ text }) {
-  return text ? html`<p class="done" role="status"><${Said} text=${text} /></p>` : null;
 }
 
 export function Problem({ error }) {
@@ -162,56 +156,6 @@ export function Search({ label, value, onChange, placeholder }) {
     <input type="search" value=${text} placeholder=${placeholder} spellcheck="false" autocomplete="off"
       onInput=${(event) => setText(event.target.value)} />
   </label>`;
-}
-
-/** Pagination buttons. `after` and `next` are the cursors of this page and the next. Use the browser to go back. */
-export function Pager({ after, next, onGo, label = "Pages" }) {
-  if (!after && !next) return null;
-  return html`<nav class="pager" aria-label=${label}>
-    ${after ? html`<button onClick=${() => onGo(undefined)}>First page</button>` : null}
-    ${next ? html`<button onClick=${() => onGo(next)}>Next page</button>` : null}
-  </nav>`;
-}
-
-/** Button for a destructive action. It shows `children` in a confirmation dialog, then calls `onYes`. */
-export function AskFirst({ name, title = `${name}?`, yes = name, onYes, onClose, isDangerous, disabled, children }) {
-  const [isAsking, setAsking] = useState(false);
-  const close = () => {
-    setAsking(false);
-    onClose?.();
-  };
-  return html`<button class=${isDangerous ? "danger" : null} disabled=${disabled} onClick=${() => setAsking(true)}>${name}</button>
-    ${isAsking ? html`<${Question} title=${title} yes=${yes} onYes=${onYes} onClose=${close}>${children}<//>` : null}`;
-}
-
-/** The confirmation dialog. If `onYes` returns a promise that rejects, the dialog shows the error. */
-export function Question({ title, children, yes, onYes, onClose }) {
-  const dialog = useRef();
-  const [problem, setProblem] = useState(null);
-  const [isBusy, setBusy] = useState(false);
-  useEffect(() => dialog.current.showModal(), []);
-  const act = async (event) => {
-    event.preventDefault();
-    setBusy(true);
-    try {
-      await onYes();
-      dialog.current?.close();
-    } catch (error) {
-      setProblem(error);
-      setBusy(false);
-    }
-  };
-  return html`<dialog ref=${dialog} onClose=${onClose} aria-labelledby="question">
-    <form onSubmit=${act}>
-      <h2 id="question">${title}</h2>
-      ${children}
-      <${Problem} error=${problem} />
-      <div class="buttons">
-        <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
-        <button type="submit" class="strong" disabled=${isBusy}>${yes}</button>
-      </div>
-    </form>
-  </dialog>`;
 }
 
 /** Shows a time that counts down between two responses. */
