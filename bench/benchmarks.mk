@@ -1,7 +1,7 @@
 # The targets that measure. The Makefile includes this file.
 
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog bench-python bench-width
+.PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog bench-python bench-width bench-features
 
 ##@ benchmarks: throughput, latency, memory, comparisons
 
@@ -19,6 +19,10 @@ bench-python: $(BENCH)  ## compare with Python peers: ONLY=library|jobs|workers 
 	@$(BIN)/python -m bench.python $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(QUEUES),--queues $(QUEUES)) $(if $(BASE),--base "$(BASE)") \
 		$(if $(SYSTEM),--system "$(SYSTEM)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
+
+bench-features: $(DEV)  ## time each feature through each interface: ONLY=text SIZE=small|large RUNS=n BASE=commit
+	@$(BIN)/python -m bench.features $(if $(ONLY),--only "$(ONLY)") $(if $(SIZE),--size $(SIZE)) \
+		$(if $(RUNS),--rounds $(RUNS)) $(if $(BASE),--base "$(BASE)") $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
 
 bench-busy: $(DEV)  ## compare with etcd on a busy host (about 15 minutes): ONLY=pauses|loops|idle|killed|sharers|frozen RUNS=n
 	@$(BIN)/python -m bench.busy $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))
