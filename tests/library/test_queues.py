@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 import mufakat
+from mufakat._connection import unsupported
 from tests.helpers import eventually
 from tests.library.queue_tools import has_stats
 from tests.library.scripted import scripted
@@ -52,6 +53,33 @@ async def test_cancel_returns_one_result_for_each_distinct_id(mk, key):
     sent = await mk.queue(key).send("a")
 
     assert await mk.queue(key).cancel(sent, "unknown id", sent) == {sent: "cancelled", "unknown id": "not_found"}
+
+
+async def test_cancel_spares_dead_letters_and_the_messages_of_other_queues(mk, key):
+    queue, other = mk.queue(key), mk.queue(f"{key} other")
+    dead, foreign = await queue.send("a"), await other.send("b")
+    await (await queue.take()).reject()
+
+    assert await queue.cancel(dead, foreign) == {dead: "not_found", foreign: "not_found"}
+    assert await has_stats(queue, dead=1)
+    assert await has_stats(other, ready=1)
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        (400, {"reason": "bad_request", "detail": "There is no field `queue`."}),
+        (503, {"reason": "unavailable", "detail": unsupported.NOT_UPGRADED}),
+    ],
+)
+async def test_cancel_works_during_a_rolling_upgrade(refusal, monkeypatch):
+    monkeypatch.setattr(unsupported, "UNSUPPORTED_SECONDS", 0.0)
+
+    def cancel(asked):
+        return refusal if "queue" in asked.body else {"results": [{"msg_id": "1", "state": "cancelled"}]}
+
+    async with scripted(queue_cancel=cancel) as (client, _):
+        assert await client.queue("q").cancel("1") == {"1": "cancelled"}
 
 
 @pytest.mark.long

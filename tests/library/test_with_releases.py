@@ -73,6 +73,7 @@ def test_snooze_and_hold_use_no_attempt_with_released_nodes(tmp_path):
     ):
         queue = client.queue("jobs")
         queue.configure(max_deliveries=1)
+        assert ["cancelled"] == [*queue.cancel(queue.send("other job")).values()]
         queue.send("job")
 
         for error in (*errors, mufakat.Reject("gone")):

@@ -15,12 +15,14 @@ from typing import Any, Generic, Literal, ParamSpec, Protocol, TypeVar, overload
 from ._annotations import ANNOTATION, check_annotation, check_runs, payload_type
 from ._arguments import concurrency_of, key_of, seconds, several_payloads, text
 from ._client_base import ClientBase
+from ._connection.unsupported import ask_if_supported
 from ._handler import Handler
 from ._payload_types import OF_THE_QUEUE, Carried, received_type, stored_payload
 from ._sending import enqueue
 from ._values import BATCH_MAX, batches, check_parts, check_type, checked_batches
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
+from .errors import Refused
 from .messages import RETRY, Consumer, Draft, Message, Payload, Source
 from .moves import Moving
 from .queue_admin import PAGE_MAX as PAGE_MAX
@@ -322,20 +324,30 @@ class Queue(Receiving[Carried], Administering, Scheduling[Carried], Moving):
         return Draft({"queue": self.name, "payload": stored_payload(payload, self._type, self.name), **common})
 
     async def cancel(self, *ids: str) -> dict[str, str]:
-        """Cancels the messages with these ids, so that they are no longer delivered.
+        """Cancels the messages of this queue with these ids, so that they are no longer delivered.
 
         Returns:
             The result for each id: `cancelled`, `in_flight` (a consumer has the message; at its next extension,
                 `Message.lost` becomes true and an async handler is stopped) or `not_found` (the message is already
-                done or is a dead letter).
+                done, is a dead letter, or is in another queue). While a node runs 0.4.0, the queue is not checked.
         """
         states: dict[str, str] = {}
         asked = [*dict.fromkeys(text(each, "ids") for each in ids)]
         for first in range(0, len(asked), BATCH_MAX):
             batch = asked[first : first + BATCH_MAX]
-            results = (await self.client.calls.ask("queue.cancel", {"msg_ids": batch}))["results"]
-            states |= zip(batch, (str(each["state"]) for each in results), strict=True)
+            found = (str(each["state"]) for each in (await self._cancel(batch))["results"])
+            states |= zip(batch, ("not_found" if each == "dead" else each for each in found), strict=True)
         return states
+
+    async def _cancel(self, ids: list[str]) -> dict[str, Any]:
+        calls = self.client.calls
+        try:
+            return await ask_if_supported(calls, "queue.cancel", {"msg_ids": ids, "queue": self.name}, "queue")
+        except Refused as error:
+            if error.reason != "unsupported":
+                raise
+        # A rolling upgrade must not fail a call that has worked before it.
+        return await calls.ask("queue.cancel", {"msg_ids": ids})
 
 
 def _retry_of(retry: Backoff | None) -> Backoff | None:

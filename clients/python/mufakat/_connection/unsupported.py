@@ -1,4 +1,4 @@
-"""Reports that older nodes do not support a request. The client never sends it without its new fields instead."""
+"""Reports that older nodes do not support a request. The caller decides whether it may omit the new field."""
 
 from __future__ import annotations
 

@@ -285,7 +285,7 @@ class Queue(Receiving[Carried]):
         )
 
     def cancel(self, *ids: str) -> dict[str, str]:
-        """Cancels these messages. Maps each id to `cancelled`, `in_flight` or `not_found`."""
+        """Cancels these messages of this queue. Maps each id to `cancelled`, `in_flight` or `not_found`."""
         return self._portal.run(self._queue.cancel(*ids))
 
     # Administration
