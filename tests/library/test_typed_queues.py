@@ -40,6 +40,12 @@ class Invoice:
     cents: int
 
 
+@dataclass
+class Reply:
+    mail: Mail | None
+    note: Any = None
+
+
 class Edit(msgspec.Struct, tag=True):
     size: Annotated[int, msgspec.Meta(gt=0)]
 
@@ -90,6 +96,7 @@ DAY = date(2026, 1, 2)
 PAYLOADS = [
     (Mail, [Mail("a", [b"\xff"])], [{"to": "a"}, Invoice(1), Mail(7), Mail(None), "a", None, [Mail()], Mail]),
     (Mail | None, [Mail(), None], [Invoice(1)]),
+    (Reply, [Reply(Mail("a"), {"a": 1}), Reply(None)], [Reply(Invoice(1)), Reply({"too": "a"})]),
     (Resize | Crop, [Resize(1), Crop(2)], [Rotate(1), Edit(1), Crop(0), {"type": "Crop", "size": 1}]),
     (Order, [Order(day=DAY)], [{"day": "2026-01-02"}, Order.model_construct()]),
     (Box[int], [Box(item=1), Box[int](item=1)], [Box(item="a")]),

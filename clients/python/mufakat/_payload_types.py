@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import typing
+from itertools import starmap
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgspec
 
 from ._encoding import encode
+from ._fields import fields_of
 from ._values import as_stored, check_type, from_stored
 
 if TYPE_CHECKING:
@@ -69,10 +71,13 @@ def stored_payload(payload: Any, kind: Any, queue: str) -> Any:
 
 def _has_classes_of(restored: Any, sent: Any) -> bool:
     """A conversion drops unknown fields and fills in defaults, so it alone would accept an unrelated class."""
-    kind = type(restored)
+    kind: Any = type(restored)
     if kind not in _PLAIN:
         # A program need not write the arguments of a generic pydantic model, although they make a subclass.
-        return isinstance(sent, getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind)
+        if not isinstance(sent, getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind):
+            return False
+        fields = ((getattr(restored, name, None), getattr(sent, name, None)) for name in fields_of(kind))
+        return all(starmap(_has_classes_of, fields))
     if kind in (list, tuple) and isinstance(sent, list | tuple):
         return all(map(_has_classes_of, restored, sent))
     if kind is dict and isinstance(sent, dict):
