@@ -84,13 +84,17 @@ def outcome_of(error: BaseException, *, is_interrupted: bool = False) -> Outcome
     if not is_failure(error):
         return Outcome("interrupted" if is_interrupted else "stopped", error)
     errors = [*_leaves(error)]
-    hold = max((each for each in errors if isinstance(each, Hold)), key=_duration, default=None)
+    # A subclass may have skipped the constructor. Without its arguments, a wait counts as an ordinary error.
+    holds = [
+        each for each in errors if isinstance(each, Hold) and hasattr(each, "seconds") and hasattr(each, "scope")
+    ]
+    snoozes = [each for each in errors if isinstance(each, Snooze) and hasattr(each, "seconds")]
+    hold = max(holds, key=_duration, default=None)
     seconds, scope = (hold.seconds, hold.scope) if hold else (0.0, None)
     if reject := next((each for each in errors if isinstance(each, Reject)), None):
-        return Outcome("rejected", error, reject.reason, seconds, scope)
+        return Outcome("rejected", error, _text_of(getattr(reject, "reason", reject)), seconds, scope)
     if hold:
         return Outcome("held", error, reason_of(hold), seconds, scope)
-    snoozes = [each for each in errors if isinstance(each, Snooze)]
     if len(snoozes) == len(errors):
         return Outcome("snoozed", error, None, max(map(_duration, snoozes)))
     # A cancelled job may turn its cancellation into any error.
@@ -110,7 +114,15 @@ def _duration(wait: Hold | Snooze) -> float:
 
 
 def reason_of(error: BaseException) -> str:
-    return without_surrogates(f"{type(error).__name__}: {error}")
+    return without_surrogates(f"{type(error).__name__}: {_text_of(error)}")
+
+
+def _text_of(value: object) -> str:
+    """A bug in the `__str__` of a job's error must not end the worker."""
+    try:
+        return str(value)
+    except Exception:
+        return "<str() failed>"
 
 
 def without_surrogates(reason: str) -> str:

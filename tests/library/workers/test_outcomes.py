@@ -1,10 +1,12 @@
 """Tests `Reject`, `Snooze`, `Hold` and `timeout`, and what a message tells its job. `test_mixed_jobs` adds faults."""
 
 import asyncio
+import gc
 import pickle
 import sys
 import threading
 import time
+import weakref
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
@@ -85,6 +87,48 @@ async def test_other_errors_beside_a_hold_are_logged(caplog):
         assert "queue" == (await node.wait_asked("queue.nack")).body["hold"]
 
     assert "OSError: disk full" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("base", "members", "operation", "reason"),
+    [
+        (OSError, {"__str__": lambda error: error.missing}, "queue.nack", "Own: <str() failed>"),
+        (Reject, {}, "queue.reject", "404"),
+        (Reject, {"reason": 410}, "queue.reject", "410"),
+        (Snooze, {}, "queue.nack", "Own: <str() failed>"),
+        (Hold, {"seconds": 5}, "queue.nack", "Own: <str() failed>"),
+    ],
+)
+async def test_error_with_its_own_constructor_or_text_does_not_end_the_worker(base, members, operation, reason):
+    async def work(_):
+        raise type("Own", (base,), {"__init__": lambda *_: None, **members})(404)
+
+    async with working(work) as (running, node):
+        assert reason == (await node.wait_asked(operation)).body["reason"]
+        assert not running.done()
+
+
+@pytest.mark.parametrize("middleware", [[], [Middleware()]])
+async def test_variables_of_a_job_that_raises_are_freed_without_the_garbage_collector(middleware):
+    variables = []
+
+    async def work(_):
+        variable = threading.Event()
+        variables.append(weakref.ref(variable))
+        # pytest would keep the log record of a failure, and with it the traceback.
+        raise Snooze(5)
+
+    async with scripted() as (client, node):
+        client.middleware = middleware
+        client.queue("q").worker(work)
+        gc.disable()
+        try:
+            async with concurrently(client.run()):
+                await node.deliver(1)
+                await node.wait_asked("queue.nack")
+                await eventually(lambda: variables[0]() is None)
+        finally:
+            gc.enable()
 
 
 def test_block_of_the_sync_client_snoozes_and_rejects(node, key):

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from types import TracebackType
@@ -103,7 +103,7 @@ class Message(Generic[Payload]):
         queue: the name of its queue.
         headers: the headers that were sent with the payload.
         group: its message group, or None. Like `sent_at`, it is None while a node of the cluster runs 0.4.0.
-        outcome: how its job has ended, for a middleware. None until then.
+        outcome: how its job has ended, for a middleware. None until then. Its `error` is removed afterwards.
     """
 
     def __init__(self, consumer: Receiver, told: Mapping[str, Any], payload: Payload) -> None:
@@ -262,6 +262,9 @@ class Message(Generic[Payload]):
     async def end_by(self, error: BaseException | None) -> None:
         """Settles the message according to the end of its job; see `conclude`."""
         outcome = self.outcome or self.conclude(error)
+        if outcome.error is not None:
+            # The traceback references this object, and a cycle would keep the job's variables alive.
+            self.outcome = replace(outcome, error=None)
         end = self.ack() if outcome is SUCCEEDED else self._carry_out(outcome)
         await self._consumer.client.see_through(end, END_SECONDS)
 
