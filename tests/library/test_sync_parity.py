@@ -50,14 +50,13 @@ def test_shared_types_can_be_imported_from_both_apis(name):
 
 
 @pytest.mark.long
-def test_importing_the_package_also_imports_its_public_modules():
+def test_public_modules_need_no_import_of_their_own():
     """Programs use `mufakat.workers.Worker` after a plain `import mufakat`."""
-    found = subprocess.run(
-        [sys.executable, "-c", "import mufakat; print(*vars(mufakat))"], capture_output=True, text=True, check=True
-    ).stdout.split()
+    modules = ["backoff", "caches", "client", "errors", "locks", "messages", "queues", "workers"]
+    program = f"import mufakat; print(*(getattr(mufakat, name).__name__ for name in {modules}))"
+    found = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
 
-    modules = {"backoff", "caches", "client", "errors", "locks", "messages", "queues", "workers"}
-    assert set() == modules - set(found)
+    assert [f"mufakat.{name}" for name in modules] == found.split()
 
 
 def test_both_connect_functions_have_the_same_arguments():
