@@ -4,12 +4,19 @@ This module imports almost nothing. It first restores the default SIGINT action,
 imports ends the process without a traceback.
 """
 
+import gc
 import signal
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     import click
+
+#: Scripts call these commands often. They run no code of the user, so they may tune the garbage collector.
+DATA_COMMANDS = ("lock", "queue", "cache")
+#: A short command creates fewer objects than this, and so never collects garbage.
+OBJECTS_PER_COLLECTION = 100_000
 
 
 def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
@@ -17,6 +24,9 @@ def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
     was_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if was_default:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    is_for_data = "".join(sys.argv[1:2]) in DATA_COMMANDS
+    if is_for_data:
+        gc.set_threshold(OBJECTS_PER_COLLECTION)
     from .commands import choose, installed_server
 
     find_server = find_server or installed_server
@@ -27,6 +37,9 @@ def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
         # On Windows, click would expand wildcards and variables even in quoted arguments, such as keys and values.
         commands.main(prog_name="mufakat", obj=find_server, windows_expand_args=False)
     finally:
+        if is_for_data:
+            # Otherwise the interpreter would search all objects for garbage when it exits.
+            gc.freeze()
         if was_default:
             # Ctrl-C during the interpreter's shutdown must not change the exit code.
             signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -15,7 +15,7 @@ from mufakat_cli.commands import DATA
 
 #: Each command may import these modules, and all that they import.
 OUTSIDE = """
-asyncio click msgspec base64 contextlib dataclasses datetime decimal encodings.idna getpass hashlib importlib json
+asyncio click msgspec base64 contextlib dataclasses datetime decimal encodings.idna gc getpass hashlib importlib json
 numbers pathlib pwd random secrets shlex shutil signal urllib.parse
 """
 #: The modules of the library that send a request, and the shared modules of the commands.

@@ -29,7 +29,11 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import cache
-from typing import NoReturn
+
+# Importing `typing` would delay each command of `lock run`. Type checkers recognize this name.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import NoReturn
 
 #: Signals that `lock run` forwards to the command. SIGINT, SIGHUP and SIGQUIT can also come from a terminal.
 FORWARDED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
@@ -104,6 +108,12 @@ def descendants(known: Collection[int] = (), *, group: int = 0, spared: Collecti
         group: the members of this process group count, too; 0 means no group.
         spared: processes that are left out, with their own descendants.
     """
+    if sys.platform == "linux" and not known and not group:
+        # A process without children need not read the table, which takes long on a busy host.
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        except ChildProcessError:
+            return set()
     children: dict[int, list[int]] = {}
     pending = []
     for pid, parent, its_group in _processes_by_proc() if sys.platform == "linux" else _processes_by_ps():
@@ -146,7 +156,7 @@ def _is_in_group(pid: int, group: int) -> bool:
         return False
 
 
-def _execute(words: Sequence[str], permission: int, report: Callable[[str, int], None]) -> NoReturn:
+def _execute(words: Sequence[str], permission: int, report: Callable[[str, int], None]) -> "NoReturn":
     """Runs in the forked child: waits for a byte on the pipe `permission`, and then executes the command."""
     code = NOT_EXECUTABLE
     try:
