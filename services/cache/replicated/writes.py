@@ -112,8 +112,7 @@ def edit(store: LineStore, context: ApplyContext, command: EditLine) -> WriteRes
         expires_at, date_ms = None if command.ttl_ms is None else store.time_ms + command.ttl_ms, None
         category = (WITHOUT_EXPIRY if expires_at is None else WITH_EXPIRY).get(category, category)
     tags = line.tags if command.tags is None else tuple(command.tags)
-    is_lock = line.is_lock and category == LOCK
-    written = Written(command.key, command.value or line.value, tags, expires_at, date_ms, category, is_lock)
+    written = Written(command.key, command.value or line.value, tags, expires_at, date_ms, category, category == LOCK)
     if refusal := eviction.refusal(store, context, (command.key,), (written,)):
         return refusal
     invalidate_key_tags(store, context, [command.key])

@@ -61,9 +61,12 @@ def test_an_edit_of_the_expiry_keeps_the_value_and_its_protection(category, ttl_
 
     after = log.machine.store.line("k")
     assert (after.value, after.tags, after.expires_at) == (b"1", before.tags, ttl_ms and log.time_ms + ttl_ms)
+    # As with `EXPIRE`, an expiry turns the key of a `SETNX` into a lock.
+    is_lock = bool(ttl_ms) and category in (categories.LOCK, categories.CLAIMED)
     for policy in (categories.COPIES_LRU, categories.VOLATILE_FIRST):
-        assert policy.protects[after.category] == policy.protects[category]
-    assert categories.POLICIES["volatile-lru"].protects[after.category] == (not ttl_ms or category == categories.LOCK)
+        assert policy.protects[after.category] == (is_lock or policy.protects[category])
+    assert categories.POLICIES["volatile-lru"].protects[after.category] == (not ttl_ms or is_lock)
+    assert after.is_lock == is_lock
     assert observable(log.restored().machine) == observable(log.machine)
 
 
