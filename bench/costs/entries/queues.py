@@ -9,6 +9,7 @@ from bench.costs.entries.case import Case, Group, Ready
 from mufakat_server.raft.requests.proposals import SHARING_MAX
 from mufakat_server.services.base.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 from mufakat_server.services.queue.delivery.queue_sets import QueueSet
+from mufakat_server.services.queue.moves.apply import WALKED_PER_ENTRY_MAX
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
@@ -344,6 +345,19 @@ def move_one_group_on() -> Ready:
     return Ready(group, (MoveOn((Step(move_id, 0, MOVED),)),))
 
 
+def move_one_source_on(is_grouped: bool) -> Ready:
+    """The walk passes the most messages of another source, and then moves the most. A mark would cost the same."""
+    group, name = Group(QueueMachine), "group" * is_grouped
+    for source, count in (("other", WALKED_PER_ENTRY_MAX - MOVED), ("q", MOVED)):
+        group.apply(Configure(source, dead_letter_queue="failed"))
+        for _ in range(count):
+            group.apply(Enqueue(source, b"1", group=name))
+            (each,) = group.apply(Dequeue(source))["messages"]
+            group.apply(Reject(int(each["msg_id"]), each["receipt"]))
+    move_id = int(group.apply(Move("failed", "", 0, 1, source="q"))["move_id"])
+    return Ready(group, (MoveOn((Step(move_id, 0, MOVED),)),))
+
+
 def start_sweep() -> Ready:
     return Ready(filled(own_group), (StartSweep(Purge.OP, ("q", ALL_STATES)),), key="key")
 
@@ -499,6 +513,8 @@ CASES = (
     Case("begin to move 5,000 messages", (Move,), begin_to_move),
     Case("move messages of 5,000 groups", (MoveOn,), move_on),
     Case("move messages of one group", (MoveOn,), move_one_group_on),
+    Case("move the messages of one source", (MoveOn,), lambda: move_one_source_on(is_grouped=False)),
+    Case("move the messages of one source and group", (MoveOn,), lambda: move_one_source_on(is_grouped=True)),
     Case("end a move", (CancelMove,), cancel_move),
     Case("5,000 deliveries end at the same time", (), deliveries_end),
     Case("5,000 messages become dead letters at the same time", (), last_deliveries_end),

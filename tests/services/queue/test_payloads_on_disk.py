@@ -77,6 +77,20 @@ def test_peek_search_and_dead_letters_show_payloads_from_disk(backlog):
     assert [each["payload"] for each in backlog.ask("/queue/peek?queue=q&state=dead")["messages"]] == [text(0)]
 
 
+def test_a_search_finds_the_reasons_and_ids_of_messages_whose_payloads_are_on_disk(backlog):
+    reasons = ["status 12", None, "other"] * 4
+    for each, reason in zip(backlog.ask("/queue/deq", {"queue": "q", "max": 12})["messages"], reasons, strict=True):
+        backlog.ask("/queue/reject", {"msg_id": each["msg_id"], "receipt": each["receipt"], "reason": reason})
+    assert set(range(1, 13)) <= set(backlog.on_disk("n1"))
+
+    found, after = [], ""
+    while after is not None:
+        page = backlog.ask(f"/queue/peek?queue=q&state=dead&search=12&limit=2&after={after}")
+        found, after = found + [each["payload"] for each in page["messages"]], page["next"]
+
+    assert found == [*map(text, (11, 0, 3, 6, 9))]
+
+
 def test_subscriptions_and_sqs_deliver_payloads_from_disk(backlog):
     async def subscribe():
         url = backlog.world.url("n2") + "/stream"
