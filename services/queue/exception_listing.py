@@ -35,7 +35,8 @@ class ExceptionRow(Struct):
 
 
 class Exceptions(Answer, kw_only=True):
-    """Pass `next` as `after` to get the next page; it is null on the last page."""
+    """Pass `next` as `after` to get the next page; it is null on the last page. A request with `group` gets that
+    group's row even if it has no exception, unless the queue does not exist."""
 
     exceptions: list[ExceptionRow]
     next: str | None
@@ -49,7 +50,7 @@ def exceptions_of(queue: Queue | None, query: ExceptionsQuery, now_ms: int) -> E
     for group in groups[: query.limit]:
         own, held_s = exception_of(queue, group), held_for_s(queue, group, now_ms)
         # A hold that has ended is forgotten only by the next log entry.
-        if held_s is not None or own != NO_EXCEPTION:
+        if held_s is not None or own != NO_EXCEPTION or query.group is not UNSET:
             limits = own.concurrency, own.per_second, own.burst or None
             rows.append(ExceptionRow(group, *limits, own.paused, held_s, settings_version(queue, group)))
     return Exceptions(exceptions=rows, next=groups[-2] if len(groups) > query.limit else None)

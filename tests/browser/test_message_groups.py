@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.tools import SCRIPT, check_on_all_screens, give_role, press, reject
+from tests.browser.tools import SCRIPT, check_on_all_screens, give_role, press, reject, replace_responses
 from tests.cluster.tools import ask, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -108,6 +108,23 @@ def test_exception_is_added_edited_and_removed(page, port):
     dialog.get_by_role("button", name="Remove exception").click()
     expect(page.get_by_text("The exception is removed.")).to_be_visible()
     assert exceptions(port, "one-limit") == [other]
+
+
+def test_exception_that_the_dialog_has_not_shown_is_not_overwritten(page, port):
+    """The page learns of the exception from the group's statistics first."""
+    fill(port, "one-race", {"acme": 1})
+    earlier = ask(port, "/queue/exceptions?queue=one-race&group=acme")
+    replace_responses(page, lambda node, name, body: earlier if name == "queue.exceptions" else None)
+    ask(port, "/queue/config", {"queue": "one-race", "group": "acme", "concurrency": 7})
+    page.goto("/#/queues?queue=one-race&group=acme")
+    page.get_by_role("button", name="Add exception").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Concurrency").fill("10")
+
+    dialog.get_by_role("button", name="Save").click()
+
+    expect(dialog.get_by_role("alert")).to_contain_text("Nothing was saved.")
+    assert exceptions(port, "one-race") == [("acme", 7, None, False)]
 
 
 def test_only_the_dead_letters_of_one_group_are_sent_back(page, port):

@@ -309,6 +309,15 @@ async def test_settings_change_only_if_they_are_those_that_were_shown(served, su
     assert not (await served.get("stats", queue="q"))[1]["exists"]
 
 
+async def test_a_group_without_an_exception_has_a_row_with_its_version(served):
+    await served.ok("config", {"queue": "q", "group": "other", "paused": True})
+    (row,) = (await served.get("exceptions", queue="q", group="g"))[1]["exceptions"]
+    body = {"queue": "q", "group": "g", "concurrency": 2, "if_version": row["settings_version"]}
+
+    assert (row["group"], row["concurrency"], row["paused"]) == ("g", None, False)
+    assert [(await served.ok("config", body))["ok"] for _ in range(2)] == [True, False]
+
+
 async def test_a_replaced_schedule_is_not_deleted(served):
     async def scheduled(payload):
         await served.ok("schedule", {"name": "s", "queue": "q", "payload": payload, "every": 3600})

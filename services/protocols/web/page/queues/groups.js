@@ -75,16 +75,16 @@ function Exceptions({ site, scope, queue }) {
 
 /** Describes the group that the list is limited to. `counts` is the response of `/queue/stats` for that group. */
 export function ChosenGroup({ site, scope, is, counts }) {
-  const { queue, group, settings, held_for_s: held, settings_version: version } = counts;
+  const { queue, group, settings, held_for_s: held } = counts;
   const mayChange = is.exists && site.may("client");
   const { answer, problem } = useAnswer(site, mayChange ? "queue.exceptions" : null, { queue, group }, { every: 1000 });
-  const none = { group, concurrency: null, per_second: null, burst: null, paused: false, held_for_s: held, settings_version: version };
+  const own = answer?.exceptions[0];
   return html`<div class="title narrowed" role="group" aria-label="Chosen message group">
       <p>Only the message group <strong><${Name} of=${group} /></strong>${settings.paused ? html` <${Tag} kind="paused">paused<//>` : null}${
         groupLimitOf(is, counts) ? `, limited by ${groupLimitOf(is, counts)}` : ""}${held ? `, held for another ${duration(held)}` : ""}${
         `. Concurrency: ${most(settings.concurrency)}. Rate: ${mostPerTime(settings.per_second)}. `}
         <a href=${toChanged({ group: "" })}>Show all groups</a></p>
-      ${answer ? html`<${GroupActions} scope=${scope} queue=${queue} own=${answer.exceptions[0] ?? none} />` : null}
+      ${own ? html`<${GroupActions} scope=${scope} queue=${queue} own=${own} />` : null}
     </div>
     <${Problem} error=${problem} />`;
 }
