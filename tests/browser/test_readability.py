@@ -52,7 +52,8 @@ def test_last_column_of_the_queues_is_visible_next_to_the_details(page, site):
     ("view", "name"),
     [("locks?key=nightly&contains=nightly", "Held locks"), ("cache?key=user:1&prefix=user:1", "Lines")],
 )
-def test_last_column_of_the_other_lists_is_visible_next_to_the_details(page, view, name):
+def test_last_column_of_the_other_lists_is_visible_next_to_the_details(page, site, view, name):
+    ask(site.port("cache1"), "/cache/put", {"key": "user:1a", "val": 1, "ttl": 3590})
     page.goto(f"/#/{view}")
 
     assert page.get_by_role("group", name=name).evaluate("list => list.scrollWidth <= list.clientWidth")
