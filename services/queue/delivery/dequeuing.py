@@ -84,19 +84,47 @@ class Dequeuer:
         consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
         messages: list[DeliveryResult] = []
         size = 0
+        if count_max > 1 and not wall_ms and isinstance(source, Queue) and source.name not in store.sweeps.scopes:
+            size = self._deliver_plain(context, command, source, count_max, consumer, messages)
         while len(messages) < count_max and size < DELIVERY_BYTES_MAX and (found := dispatcher.next_message(batch)):
             message_id, message = found
             queue = store.queues[message.queue]
             due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
-            messages.append(self._deliver(queue, message_id, message, due_ms, consumer, wall_ms))
-            if context.version >= RUNNING_SINCE:
-                queue.running[message_id] = context.time_ms
+            delivered = message.moved(IN_FLIGHT, due_ms, store.next_receipt, message.deliveries + 1, consumer)
+            store.next_receipt += 1
+            if wall_ms:
+                delivered = delivered.first_delivered(wall_ms)
+            store.move(queue, message_id, message, delivered)
+            result = self._on_delivered(context, queue, message_id, delivered)
+            messages.append(result if message.details is None else with_content(result, message))
             is_counted = command.several or queue.scopes is not None
             if is_counted and not dispatcher.on_delivered(context, batch, queue, message):
                 break
             size += message.content_bytes if count_max > 1 else 0
         context.spend(len(messages))
         return messages
+
+    def _deliver_plain(
+        self,
+        context: ApplyContext,
+        command: Dequeue | DequeueFromSet,
+        queue: Queue,
+        count_max: int,
+        consumer: Consumer | None,
+        messages: list[DeliveryResult],
+    ) -> int:
+        """Adds the first messages to `messages` while they need no special rule, and returns their size. This has
+        the same effect as the loop of `_deliver_batch`, at half the cost."""
+        store, size = self._store, 0
+        due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
+        while len(messages) < count_max and size < DELIVERY_BYTES_MAX:
+            taken = store.dispatcher.take_plain(queue, count_max - len(messages), DELIVERY_BYTES_MAX - size)
+            if not taken:
+                break
+            for message_id, delivered in store.deliver_plain(queue, taken, due_ms, consumer).items():
+                messages.append(self._on_delivered(context, queue, message_id, delivered))
+                size += len(delivered.payload)
+        return size
 
     def renew(
         self,
@@ -123,32 +151,30 @@ class Dequeuer:
         context.spend(len(current))
         return True
 
-    def _deliver(
-        self, queue: Queue, message_id: int, message: Message, due_ms: int, consumer: Consumer | None, wall_ms: int
+    def _on_delivered(
+        self, context: ApplyContext, queue: Queue, message_id: int, delivered: Message
     ) -> DeliveryResult:
-        receipt = self._store.next_receipt
-        self._store.next_receipt = receipt + 1
-        delivered = message.moved(IN_FLIGHT, due_ms, receipt, message.deliveries + 1, consumer)
-        if wall_ms:
-            delivered = delivered.first_delivered(wall_ms)
-        self._store.move(queue, message_id, message, delivered)
+        """Counts a delivery, and returns its result without the details of the message."""
+        store = self._store
         queue.counters.delivered += 1
         if delivered.deliveries > 1:
             queue.counters.redelivered += 1
+        if context.version >= RUNNING_SINCE:
+            queue.running[message_id] = context.time_ms
         result: DeliveryResult = {
             "msg_id": str(message_id),
-            "payload": message.payload,
-            "receipt": str(receipt),
+            "payload": delivered.payload,
+            "receipt": str(delivered.receipt),
             "delivery": delivered.deliveries,
             "queue": queue.name,
         }
-        if self._store.version >= BACKOFF_SINCE:
-            result["visibility"] = (due_ms - self._store.time_ms) / 1000
-        if self._store.version >= DELIVERY_FACTS_SINCE:
-            result["age_s"] = (self._store.time_ms - message.enqueued_ms) / 1000
+        if store.version >= BACKOFF_SINCE:
+            result["visibility"] = (delivered.due_ms - store.time_ms) / 1000
+        if store.version >= DELIVERY_FACTS_SINCE:
+            result["age_s"] = (store.time_ms - delivered.enqueued_ms) / 1000
             if 0 < queue.settings.max_deliveries <= delivered.deliveries:
                 result["last_attempt"] = True
-        return result if message.details is None else with_content(result, message)
+        return result
 
     def pop(self, context: ApplyContext, command: Pop) -> DequeueResult:
         store, dispatcher = self._store, self._store.dispatcher

@@ -80,6 +80,13 @@ class Dispatcher:
             found = self._next_of_set(source) if isinstance(source, QueueSet) else self._next_of_queue(source)
         return self._next_of_groups(batch, groups) if found is None and groups else found
 
+    def take_plain(self, queue: Queue, count_max: int, bytes_max: int) -> dict[int, Message]:
+        """Like several calls of `next_message`, for messages to which no limit, expiry or move applies. It stops at
+        any other message. The caller must pass the result to `QueueStore.deliver_plain`."""
+        if queue.scopes is not None or queue.settings.message_ttl_ms or queue.move_scope is not None:
+            return {}
+        return queue.lanes.take_plain(self._store.messages, count_max, bytes_max)
+
     def _next_of_queue(self, queue: Queue, skips_dead: bool = False) -> Found | None:
         store = self._store
         first = self._first_job if skips_dead and queue.lanes.dead_letters else Lanes.first

@@ -142,6 +142,18 @@ class Fifo:
             self._pop_out_of_order(message_id)
         return message_id
 
+    def peek(self, count: int) -> list[int]:
+        """Returns up to `count` of the next ids, all from the first chunk. They may be stale."""
+        return self._chunks[0].ids[self._head : self._head + count]
+
+    def skip(self, count: int) -> None:
+        """Removes the first `count` ids that `peek` has returned."""
+        if self._chunks[0].marked or self._out_of_order.parts:
+            for _ in range(count):
+                self.pop()
+        else:
+            self._head += count
+
     def head(self, is_live: Callable[[int], bool]) -> int | None:
         """Returns the first live id without removing it, or None. Pops the stale ids before it."""
         while (chunk := self._first()) is not None:

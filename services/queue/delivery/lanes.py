@@ -96,6 +96,23 @@ class Lanes:
                 lane.fresh.pop()
         return None
 
+    def take_plain(self, messages: MessageTable, count_max: int, bytes_max: int) -> dict[int, Message]:
+        """Removes and returns some of the first messages, as long as they have no details and no deadline, and are
+        not returned. The last one may exceed `bytes_max`."""
+        taken: dict[int, Message] = {}
+        if (first := self.first(messages)) is None or (lane := self.of(first[1].priority)).returned.first():
+            return taken
+        for message_id in lane.fresh.peek(count_max):
+            message = messages.get(message_id)
+            if message is None or message.details is not None or message.expires_ms or message.due_ms:
+                break
+            taken[message_id] = message
+            bytes_max -= len(message.payload)
+            if bytes_max <= 0:
+                break
+        lane.fresh.skip(len(taken))
+        return taken
+
     def first_job(self, messages: MessageTable) -> Found | None:
         """Like `first`, but skips the dead letters."""
         for lane in self.by_priority:

@@ -376,13 +376,17 @@ class QueueMachine:
         return {"ok": False, "reason": "not_in_flight"}
 
     def _ack(self, context: ApplyContext, command: commands.Ack) -> CommandResult:
-        message = self._current(command.msg_id, command.receipt)
+        error = self._acknowledge(command.msg_id, command.receipt)
+        return {"ok": True} if error is None else {**error}
+
+    def _acknowledge(self, message_id: int, receipt: str | None) -> ErrorResult | None:
+        message = self._current(message_id, receipt)
         if not isinstance(message, Message):
-            return {**message}
+            return message
         queue = self.store.queues[message.queue]
-        self.store.drop(queue, command.msg_id, message)
+        self.store.drop(queue, message_id, message)
         queue.counters.acknowledged += 1
-        return {"ok": True}
+        return None
 
     def _ack_then(self, context: ApplyContext, command: commands.AckThen) -> EnqueueBatchResult:
         message = self._current(command.msg_id, command.receipt)
@@ -395,7 +399,7 @@ class QueueMachine:
         error = new.admit(self.store, self._capacity, done_id=command.msg_id)
         if error is not None:
             return {**error}
-        self._ack(context, commands.Ack(command.msg_id, command.receipt))
+        self._acknowledge(command.msg_id, command.receipt)
         return new.enqueue(self.store, context)
 
     def _ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> AckBatchResult:
@@ -403,9 +407,11 @@ class QueueMachine:
         reason = None
         context.spend(len(command.messages))
         for message_id, receipt in command.messages:
-            result = self._ack(context, commands.Ack(message_id, receipt))
-            reason = reason or result.get("reason")
-            results.append({"msg_id": str(message_id), **result})
+            if (error := self._acknowledge(message_id, receipt)) is None:
+                results.append({"msg_id": str(message_id), "ok": True})
+            else:
+                reason = reason or error["reason"]
+                results.append({"msg_id": str(message_id), "ok": False, "reason": error["reason"]})
         if reason is None:
             return {"ok": True, "results": results}
         return {"ok": False, "reason": reason, "results": results}

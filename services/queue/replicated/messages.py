@@ -75,10 +75,10 @@ class Consumers:
             return Consumer(name, node)
         return consumer
 
-    def add_message(self, consumer: Consumer) -> None:
+    def add_message(self, consumer: Consumer, count: int = 1) -> None:
         if not consumer.in_flight:
             self._known[consumer.name, consumer.node] = consumer
-        consumer.in_flight += 1
+        consumer.in_flight += count
 
     def remove_message(self, consumer: Consumer) -> None:
         consumer.in_flight -= 1

@@ -5,7 +5,7 @@ each change, so that it can update its counts and ids. The package `delivery` ke
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from heapq import heappop, heappush
 from typing import NamedTuple
 
@@ -383,6 +383,11 @@ class Queue:
             else:
                 self.delayed.add(message_id)
                 self._index(message_id, message)
+
+    def enter_flight(self, ids: Collection[int]) -> None:
+        """Like `leave` and `enter`, for the delivery of messages from `Dispatcher.take_plain`."""
+        self.ready -= len(ids)
+        self.in_flight.update(ids)
 
     def take_parts(self) -> list[object]:
         """Unregisters all messages. Returns the old data in small parts, for the caller to free gradually."""

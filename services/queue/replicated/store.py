@@ -1,13 +1,13 @@
 """The *store*: the data of the queue state machine, and the basic operations that change it.
 
-A message changes only in `add` (or `add_one`), `move`, `transfer` and `drop`. These keep the message table, the
-queue, the byte counts and the deadline calendar consistent. They also tell the dispatcher (`delivery`).
+A message changes only in `add` (or `add_one`), `move` (or `deliver_plain`), `transfer` and `drop`. These keep the
+message table, the queue, the byte counts and the deadline calendar consistent. They also tell the dispatcher.
 The module `life_cycle` decides when a message changes. Nothing here reads a clock: time is an argument.
 
 *Details* are a message's optional fields. A *redrive* makes dead letters ready again. An *entry* is a Raft log entry.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -40,6 +40,7 @@ from .messages import (
     IN_FLIGHT,
     NO_DETAILS,
     READY,
+    Consumer,
     Consumers,
     Details,
     Message,
@@ -263,6 +264,22 @@ class QueueStore:
             self.changed_queues[queue] = None
         if deadline_ms := new.due_ms if new.state == IN_FLIGHT else new.deadline_ms:
             self.calendar.set(message_id, deadline_ms)
+
+    def deliver_plain(
+        self, queue: Queue, taken: Mapping[int, Message], due_ms: int, consumer: Consumer | None
+    ) -> dict[int, Message]:
+        """Like `move`, but faster for the messages from `Dispatcher.take_plain`. Returns their records in flight.
+        The queue must have no running sweep."""
+        delivered = {}
+        for receipt, (message_id, ready) in enumerate(taken.items(), self.next_receipt):
+            message = delivered[message_id] = ready.moved(IN_FLIGHT, due_ms, receipt, ready.deliveries + 1, consumer)
+            self.messages.put(message_id, message)
+            self.calendar.set(message_id, due_ms)
+        self.next_receipt += len(taken)
+        queue.enter_flight(taken)
+        if consumer is not None:
+            self.consumers.add_message(consumer, len(taken))
+        return delivered
 
     def drop(self, queue: Queue, message_id: int, message: Message) -> None:
         self.messages.remove(message_id)
