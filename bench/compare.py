@@ -74,12 +74,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.compare", description=__doc__.splitlines()[0])
     parser.add_argument("commit", help="a git revision, such as HEAD~1")
     parser.add_argument("--only", choices=list(GROUPS), help="measure only this operation")
+    parser.add_argument("--users", type=int, nargs="+", default=PEER_USERS, help="numbers of users of the HTTP loads")
     parser.add_argument("--stream", action="store_true", help="use the stream instead of HTTP; needs Go")
     parser.add_argument("--python", default="", help="Python interpreter for the nodes of the other commit")
     parser.add_argument("--rounds", type=int, default=9, help="the sign test needs at least 6 rounds")
     parser.add_argument("--seconds", type=float, default=1.0)
     options = parser.parse_args()
-    by_http = [Case(work=work, users=users) for work, users in product(Mufakat.works, PEER_USERS)]
+    by_http = [Case(work=work, users=users) for work, users in product(Mufakat.works, options.users)]
     cases = [case for case in (STREAM_CASES if options.stream else by_http) if options.only in (None, case.work)]
     if not cases:
         parser.error(f"{options.only} is measured only {'without' if options.stream else 'with'} --stream")

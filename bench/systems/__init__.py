@@ -28,6 +28,8 @@ SEND = "send"
 QUEUE_CYCLE = "queue cycle"
 #: Enqueue a batch of 100 messages, which counts as one operation.
 QUEUE_BATCH = "queue batch"
+#: Enqueue, dequeue and acknowledge a batch of 100 messages, which counts as one operation.
+QUEUE_BATCH_CYCLE = "queue batch cycle"
 
 # Operations on 50,000 stored keys that all users share. Only `bench.native` has them.
 #: Read a key that no node has read since it was written.

@@ -11,6 +11,8 @@ from tempfile import TemporaryDirectory
 from types import MappingProxyType
 from typing import Any
 
+import msgspec
+
 from bench import http
 from bench.checkout import HERE, code_path, programs
 from bench.nodes import Nodes
@@ -25,6 +27,7 @@ from bench.systems import (
     LOCK_AGAIN,
     LOCK_CYCLE,
     QUEUE_BATCH,
+    QUEUE_BATCH_CYCLE,
     QUEUE_CYCLE,
     READ,
     SEND,
@@ -42,11 +45,22 @@ ALL_GROUPS = ("lock", "queue", "cache")
 #: The Raft group that handles each operation.
 GROUPS = {
     WRITE: "cache", READ: "cache", LOCK_ACQUIRE: "lock", LOCK_CYCLE: "lock", CONTENDED_LOCK: "lock",
-    LOCK_AGAIN: "lock", SEND: "queue", QUEUE_CYCLE: "queue", QUEUE_BATCH: "queue",
+    LOCK_AGAIN: "lock", SEND: "queue", QUEUE_CYCLE: "queue", QUEUE_BATCH: "queue", QUEUE_BATCH_CYCLE: "queue",
     FIRST_READ: "cache", FEW_WRITES: "cache", HALF_WRITES: "cache",
 }  # fmt: skip
 
 _numbers = count()
+
+
+class _Receipt(msgspec.Struct):
+    msg_id: str
+    receipt: str
+
+
+class _Receipts(msgspec.Struct):
+    """The part of a response of `/queue/deq` that is the request of `/queue/ack`."""
+
+    messages: list[_Receipt]
 
 
 def check(answer: bytes) -> bytes:
@@ -101,6 +115,13 @@ def _queue_batch(value: bytes, address: Address) -> Work:
     yield from _ask(address, "/queue/enq_batch", b'{"queue":"batch","messages":[%b]}' % messages)
 
 
+def _queue_batch_cycle(value: bytes, address: Address) -> Work:
+    yield from _queue_batch(value, address)
+    answer = yield from _ask(address, "/queue/deq", b'{"queue":"batch","max":100}')
+    taken = msgspec.json.decode(answer[answer.index(b"{") :], type=_Receipts)
+    yield from _ask(address, "/queue/ack", msgspec.json.encode(taken))
+
+
 class Mufakat:
     """Implements `Adapter` with the code of `checkout`."""
 
@@ -109,7 +130,7 @@ class Mufakat:
     greet = None
     works = MappingProxyType({
         WRITE: _write, READ: _read, LOCK_ACQUIRE: _lock_acquire, LOCK_AGAIN: _lock_again, LOCK_CYCLE: _lock_cycle,
-        SEND: _send, QUEUE_CYCLE: _queue_cycle, QUEUE_BATCH: _queue_batch,
+        SEND: _send, QUEUE_CYCLE: _queue_cycle, QUEUE_BATCH: _queue_batch, QUEUE_BATCH_CYCLE: _queue_batch_cycle,
     })  # fmt: skip
 
     def __init__(self, checkout: Path = HERE) -> None:
