@@ -123,8 +123,7 @@ def drain_by_library(queues, c):
     payloads: list[str] = []
     while len(payloads) < c.size:
         messages = yield queues.take_many(c.size)
-        acks = [each.ack() for each in messages]
-        yield asyncio.gather(*acks) if isawaitable(acks[0]) else None
+        yield queues.ack_many(messages)
         payloads += (each.payload for each in messages)
     return sorted(payloads)
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, cast, overload
 
@@ -28,8 +28,6 @@ from .errors import Refused
 WATCHED_MAX = 1_000
 #: Maximum number of keys in one request of `get_many`.
 READ_TOGETHER_MAX = 1_000
-#: Maximum number of concurrent deletions.
-DELETED_TOGETHER_MAX = 100
 
 Value = TypeVar("Value")
 Result = TypeVar("Result", covariant=True)
@@ -247,10 +245,9 @@ class Cache:
         return int((await self._ask_with_evictable("cache.commit", body))["version"])
 
     async def delete_many(self, keys: Iterable[str]) -> None:
-        """Deletes several keys. The deletions are not atomic."""
-        names = [*several(keys, "keys")]
-        for first in range(0, len(names), DELETED_TOGETHER_MAX):
-            await asyncio.gather(*map(self.delete, names[first : first + DELETED_TOGETHER_MAX]))
+        """Deletes several keys like `delete`. Each batch of up to 1,000 keys or 512 KiB is deleted atomically."""
+        for batch in await self._batches(dict.fromkeys(map(self._name, several(keys, "keys")))):
+            await self._ask("cache.commit", {"delete": batch})
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key. Returns False if the key was absent and no value had its key tag.
@@ -429,13 +426,18 @@ class Cache:
         Raises:
             Overloaded: no node had room for the watch within the client's timeout, also after a failover.
         """
+        async with aclosing(self._watch_batches(key, since)) as batches:
+            async for changes in batches:
+                for change in changes:
+                    yield change
+
+    async def _watch_batches(self, key: str | None, since: str | None) -> AsyncGenerator[list[Change], None]:
+        """Yields all changes that have arrived at once, so that the sync client switches threads only per batch."""
         what = {"prefix": self._prefix} if key is None else {"key": self._name(key)}
-        watching = _Watching(self._client, what, since)
+        watching = _Watching(self._client, what, self._prefix, since)
         try:
             while True:
-                change = await watching.next()
-                if change is not None:
-                    yield Change(change.cause, change.key.removeprefix(self._prefix), change.version, change.position)
+                yield await watching.next()
         finally:
             watching.close()
 
@@ -472,26 +474,33 @@ class Cache:
 class _Watching:
     """One watch. It tracks its position, so that it can resume on another node."""
 
-    def __init__(self, client: ClientBase, what: Mapping[str, Any], since: str | None) -> None:
+    def __init__(self, client: ClientBase, what: Mapping[str, Any], prefix: str, since: str | None) -> None:
         self._what = what
+        self._prefix = prefix
         self._position = since
         self._taken = 0
         self._subscription = Subscription(client.calls, "cache.watch", self._body, lambda: WATCHED_MAX)
 
-    async def next(self) -> Change | None:
-        """Returns the next change, or None for a control event."""
-        event = await self._subscription.next()
-        self._taken += 1
-        if self._taken == WATCHED_MAX // 2:
+    async def next(self) -> list[Change]:
+        """Waits for an event, and returns the changes among all events that have arrived."""
+        # The program has now read the previous batch. Earlier credit would let the buffers exceed `WATCHED_MAX`.
+        if self._taken >= WATCHED_MAX // 2:
             self._subscription.allow(self._taken)
             self._taken = 0
+        events = [await self._subscription.next(), *self._subscription.drain()]
+        self._taken += len(events)
+        return [change for event in events if (change := self._change_of(event)) is not None]
+
+    def _change_of(self, event: Mapping[str, Any]) -> Change | None:
+        """Advances the position. Returns None for a control event."""
         is_first = self._position is None
         self._position = event["position"] or self._position
         data: dict[str, Any] = event["data"]
         cause = "gap" if is_first and event["event"] == "ready" else event["event"]
         if cause in ("ready", "end"):
             return None
-        return Change(cause, str(data.get("key", "")), int(data.get("version", 0)), self._position or "")
+        key = str(data.get("key", "")).removeprefix(self._prefix)
+        return Change(cause, key, int(data.get("version", 0)), self._position or "")
 
     def close(self) -> None:
         self._subscription.close()

@@ -16,6 +16,7 @@ from ._annotations import ANNOTATION, check_annotation, check_runs, payload_type
 from ._arguments import concurrency_of, key_of, seconds, several_payloads, text
 from ._client_base import ClientBase
 from ._connection.unsupported import ask_if_supported
+from ._consuming.message import ack_many
 from ._handler import Handler
 from ._payload_types import OF_THE_QUEUE, Carried, received_type, stored_payload
 from ._sending import enqueue
@@ -127,6 +128,17 @@ class Receiving(Generic[Carried]):
         if self._taking is None or self._taking.calls is not self.client.calls:
             self._taking = Consumer(self.client, self._source, self._visibility, 0, self._retry)
         return await self._taking.take(type, count, wait)
+
+    async def ack_many(self, messages: Iterable[Message[Any]]) -> list[bool]:
+        """Acknowledges messages that this client has received, with one request for each 1,000 of them.
+
+        Returns:
+            The result of `Message.ack` for each message. Each message succeeds or fails separately.
+
+        Raises:
+            Overloaded, Unavailable, OutcomeUnknown: the client repeats the remaining acks in the background.
+        """
+        return await ack_many(self.client, messages)
 
     @overload
     def worker(self, function: WorkerFunction[Carried, Arguments], /) -> Worker[Arguments]: ...

@@ -18,6 +18,7 @@ from .._connection.calls import Calls
 from .._hooks import Ask, ask_observed
 from .._isolation import Isolation
 from .._tasks import Body
+from .._values import BATCH_MAX
 from ..backoff import Backoff
 from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 from ..holds import Scope, hold_seconds, scope_of
@@ -38,6 +39,8 @@ REASON_MAX = 1_000
 #: The start of a shortened traceback gets this many characters, even if the exception has a long message.
 _TRACEBACK_START_MIN = 200
 _OMITTED_FRAMES = "\n  ...\n"
+#: After these errors, a later attempt to settle a message may succeed.
+_TEMPORARY = (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown)
 
 Payload = TypeVar("Payload")
 
@@ -72,6 +75,9 @@ class Settling:
     retrying: asyncio.Task[Any] | None = None
     #: The temporary error that prevented an ack with follow-up messages.
     obstacle: str = ""
+
+    def is_repeated_by(self, operation: str, then: object) -> bool:
+        return operation == self.operation and then in (None, self.then)
 
 
 class Receiver(Protocol):
@@ -320,38 +326,56 @@ class Message(Generic[Payload]):
         self._consumer.discard(self._named)
         self._release()
 
-    async def _end(self, operation: str, more: Mapping[str, Any]) -> bool:
+    def _start_settling(self, operation: str, more: Mapping[str, Any]) -> Settling | None:
+        """Ends the message. Returns None if no request is needed; `_known_result` then has the result."""
         then, earlier = more.get("then"), self._settling
         if self._has_ended and earlier is not None:
-            if operation == earlier.operation and then in (None, earlier.then):
-                if earlier.then and earlier.retrying is not None:
-                    return await self._result_of(earlier.retrying)
-                return not earlier.has_failed and not self._lost
+            if earlier.is_repeated_by(operation, then):
+                return None
             # Only an unanswered request can be replaced. If it has taken effect, the cluster rejects the new one.
             if earlier.retrying is None or not earlier.retrying.cancel():
-                return False
+                return None
         self._has_ended = True
         if self._lost:
             if self._is_cancelled:
                 self._discard()
-            return False
+            return None
         settling = self._settling = Settling(operation, more, then)
         # The message stays unsettled if its follow-up messages are rejected, so hold it until the response arrives.
         # A `hold` must also take effect first. Otherwise the new credit would fetch a message that it should stop.
         if not then and "hold" not in more:
             self._release()
+        return settling
+
+    async def _known_result(self, operation: str, then: object) -> bool:
+        earlier = self._settling
+        if earlier is None or not earlier.is_repeated_by(operation, then):
+            return False
+        if earlier.then and earlier.retrying is not None:
+            return await self._result_of(earlier.retrying)
+        return not earlier.has_failed and not self._lost
+
+    def _retry(self, settling: Settling) -> None:
+        """Repeats an unanswered request in the background. Otherwise another consumer would repeat the work."""
+        client = self._consumer.client
+        ask = self._observed(client.calls.ask_until_answered, settling.then)
+        retrying = _settle(ask, settling.operation, {**self._named, **settling.fields})
+        settling.retrying = client.background.start(retrying, f"mufakat retries settling {self!r}")
+
+    async def _end(self, operation: str, more: Mapping[str, Any]) -> bool:
+        then = more.get("then")
+        if (settling := self._start_settling(operation, more)) is None:
+            return await self._known_result(operation, then)
         body = {**self._named, **more}
         client = self._consumer.client
         try:
             answer = await _settle(self._observed(client.calls.ask, then), operation, body)
-        except (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown) as error:
+        except _TEMPORARY as error:
             if then and isinstance(error, Unavailable | Overloaded):
                 self._has_ended, settling.obstacle = False, reason_of(error)
                 asyncio.get_running_loop().call_later(self.visibility or VISIBILITY_SECONDS, self._give_up, settling)
             else:
-                # Retry in the background. Otherwise another consumer would repeat the work.
-                retrying = _settle(self._observed(client.calls.ask_until_answered, then), operation, body)
-                settling.retrying = client.background.start(retrying, f"mufakat retries settling {self!r}")
+                self._retry(settling)
             raise
         except Exception:
             # The request was rejected or could not be encoded. The program may retry only an `ack(then=...)`.
@@ -444,6 +468,34 @@ class Message(Generic[Payload]):
             # A handler that closes the client itself must not be cancelled during that call.
             if self._body is not None and not (is_closed and self._body.is_current_task):
                 self._body.stop()
+
+
+async def ack_many(client: ClientBase, messages: Iterable[Message[Any]]) -> list[bool]:
+    """Works like `Message.ack` for each message, but sends one request per batch."""
+    given = [*several(messages, "messages")]
+    for each in given:
+        if not isinstance(each, Message):
+            raise TypeError(f"`messages` contains a {type(each).__name__}, but must be a list of received messages.")
+        if each._consumer.client is not client:
+            raise ValueError(f"{each!r} was received by another client. Acknowledge it through that client.")
+    # All messages end before the first await, so that a cancellation leaves none of them unsettled.
+    unanswered = [(each, settling) for each in given if (settling := each._start_settling("queue.ack", {}))]
+    try:
+        while batch := unanswered[:BATCH_MAX]:
+            answer = await client.calls.ask("queue.ack", {"messages": [each._named for each, _ in batch]})
+            for (_, settling), result in zip(batch, answer["results"], strict=True):
+                settling.has_failed = not result["ok"]
+            del unanswered[:BATCH_MAX]
+    except _TEMPORARY:
+        # Each message gets its own retries, because its `nack` or `reject` may replace them.
+        for each, settling in unanswered:
+            each._retry(settling)
+        raise
+    except Exception:
+        for _, settling in unanswered:
+            settling.has_failed = True
+        raise
+    return [await each._known_result("queue.ack", None) for each in given]
 
 
 def _outcome_of_request(settling: Settling) -> Outcome:

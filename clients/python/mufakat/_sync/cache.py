@@ -10,7 +10,6 @@ from typing import Any, TypeVar, Unpack, cast, overload
 import msgspec
 
 from .. import caches
-from .._arguments import several
 from .._caching.cached_call import CachedCall
 from .._caching.call_keys import CallKey
 from .._caching.filling import Filling, new_read, uses_cache
@@ -122,8 +121,8 @@ class Cache:
         )
 
     def delete_many(self, keys: Iterable[str]) -> None:
-        """Deletes several keys. The deletions are not atomic."""
-        self._portal.run(self._cache.delete_many([*several(keys, "keys")]))
+        """Deletes several keys. Each batch of up to 1,000 keys or 512 KiB is deleted atomically."""
+        finished(self._blocking.delete_many(keys))
 
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key. Returns False if the key was absent and no value had its key tag."""
@@ -246,4 +245,5 @@ class Cache:
 
     def watch(self, key: str | None = None, *, since: str | None = None) -> Iterator[Change]:
         """Yields future changes of one key, or of all keys under the prefix."""
-        return self._portal.each(self._cache.watch(key, since=since))
+        for changes in self._portal.each(self._cache._watch_batches(key, since)):
+            yield from changes

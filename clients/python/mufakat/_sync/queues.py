@@ -159,6 +159,11 @@ class Receiving(Generic[Carried]):
         messages = self._portal.run(self._receiving.take_many(count, type=type, wait=wait))
         return [Message(self._portal, message) for message in messages]
 
+    def ack_many(self, messages: Iterable[Message[Any]]) -> list[bool]:
+        """Acknowledges several messages at once. Returns the result of `Message.ack` for each of them."""
+        inner = [each._message if isinstance(each, Message) else each for each in several(messages, "messages")]
+        return self._portal.run(self._receiving.ack_many(inner))
+
     @overload
     def worker(self, function: WorkerFunction[Carried, Arguments], /) -> Worker[Arguments]: ...
 
