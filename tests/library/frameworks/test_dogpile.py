@@ -253,7 +253,7 @@ def test_callers_do_not_wait_for_a_value_that_cannot_be_stored(node):
 async def test_value_is_stored_if_only_the_lock_service_is_unavailable():
     """The lock service may run on separate nodes."""
     async with scripted(
-        cache_mget=lambda asked: {"items": [{"key": key, "hit": False} for key in asked.body["keys"]]},
+        cache_mget={"values": {}},
         cache_get={"hit": False},
         cache_put={"version": 1},
         lock_status=NO_LEADER,
