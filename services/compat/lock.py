@@ -18,8 +18,8 @@ from mufakat_server.services.base.replicated.command import Command, CommandResu
 from mufakat_server.services.lock.replicated.commands import Acquire, CancelWait, DropWaiters
 from mufakat_server.services.lock.replicated.deadlock_detection import Search
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.lock.replicated.outcomes import cancelled, granted, waiting
-from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
+from mufakat_server.services.lock.replicated.outcomes import OUTCOME_TOPIC, WaitOutcome, cancelled, granted, waiting
+from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 from mufakat_server.services.lock.replicated.results import (
     AcquireResult,
     CancelWaitResult,
@@ -90,6 +90,9 @@ class Version0LockState(LockState):
         self.tables = Version0Tables()
         # Disable `bytes_max`, which `fc3f489` lacks. Copying the limits is safe: they never change in version 0.
         self.limit = {**self.limit, "bytes_max": maxsize}
+        #: Maps a waiter id to the ids of its retries with the same `Idempotency-Key`, which get the same result.
+        #: This map is not replicated state. Only the node to which the client is connected needs it.
+        self.again: dict[str, list[str]] = {}
 
     def grant(self, context: ApplyContext, waiter: Waiter) -> None:
         super().grant(context, waiter)
@@ -101,6 +104,14 @@ class Version0LockState(LockState):
                 self.tables.remove_waiter(again)
                 hold = refresh(self.tables, context, hold, again.ttl_ms)
                 self.notify(context, again, again.listeners, granted(hold))
+
+    def notify(
+        self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], result: AcquireResult
+    ) -> None:
+        """Emits the result for the waiter's request and for the retries of that request."""
+        for id in (waiter.id, *self.again.pop(waiter.id, ())):
+            context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, result)))
+        context.decided.append((waiter.id, result))
 
 
 class Version0LockMachine(LockMachine):
@@ -133,8 +144,16 @@ class Version0LockMachine(LockMachine):
         return stored
 
     def repeat(self, context: ApplyContext, command: Command, stored: StoredResult) -> CommandResult:
-        """Returns the stored result. A retry never changes the state, and no client waits for its outcome."""
-        stored.pop("waiter", None)
+        """Returns the stored result. If the original request still waits, the retry gets its outcome, too."""
+        waiter = stored.pop("waiter", None)
+        # The caller detects a reused key only afterwards, so `command` may be of another kind than the original.
+        if waiter is None or not isinstance(command, Acquire):
+            return with_later_fields(stored)
+        if waiter in self._tables.waiters:
+            self.state.again.setdefault(waiter, []).append(command.waiter)
+        else:
+            event = WaitOutcome(command.waiter, command.key, command.owner, cancelled())
+            context.events.append((OUTCOME_TOPIC, event))
         return with_later_fields(stored)
 
     # Commands
@@ -201,6 +220,9 @@ class Version0LockMachine(LockMachine):
         waiters = list(self._tables.waiters.values())
         for waiter in waiters:
             self._tables.remove_waiter(waiter)
+            for id in self.state.again.pop(waiter.id, ()):
+                # Report the retry as cancelled. Its node then proposes it again, and it joins the same waiter.
+                context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, cancelled())))
         TABLES.move(self._tables, to.state.tables)
         for waiter in waiters:
             to.state.tables.restore_waiter(waiter)

@@ -71,16 +71,19 @@ def test_unused_queues_are_kept():
 # Locks
 
 
-def test_a_retry_of_a_waiting_request_joins_its_waiter_after_the_upgrade():
+def test_a_retry_of_a_waiting_request_is_cancelled_and_can_be_sent_again():
+    """In version 0, only the node that received the retry knows which waiter it depends on."""
     log = Version0Log("lock")
     log(Acquire("k", "holder"))
     log(Acquire("k", "a", wait_ms=DAY_MS, waiter="w1"), key="key")
     log(Acquire("k", "a", wait_ms=DAY_MS, waiter="w2"), key="key")
 
     log.end_version0()
+    told = [(told.waiter, told.answer["reason"]) for topic, told in log.events if topic == "lock.told"]
     again = log(Acquire("k", "a", wait_ms=DAY_MS, waiter="w2"), key="key")
     log(Release("k", "holder"))
 
+    assert told == [("w2", "cancelled")]
     assert again == {"waiting": True, "waiter": "w1", "replayed": True}
     assert [told.waiter for topic, told in log.events if topic == "lock.told"] == ["w1", "w2"]
 
