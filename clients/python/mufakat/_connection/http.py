@@ -73,6 +73,7 @@ GET_OPERATIONS = frozenset({
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
     "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
     "cache.slowlog", "lock.watch", "admin.payload_check", "queue.activity", "queue.exceptions", "queue.groups",
+    "queue.sources",
 })  # fmt: skip
 
 _POLLS_ADVICE = "allow WebSockets, or raise the limit of open files"
