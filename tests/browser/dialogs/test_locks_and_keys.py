@@ -2,12 +2,13 @@
 
 import re
 from collections.abc import Iterator
+from itertools import chain, repeat
 
 import pytest
 import redis
 from playwright.sync_api import expect
 
-from tests.browser.tools import check_on_all_screens, error_of, press, replace_responses
+from tests.browser.tools import check_on_all_screens, edit_bodies, error_of, press, replace_responses
 from tests.cluster.tools import Cluster, ask
 from tests.redis_clients.work import redis_ports
 
@@ -38,6 +39,18 @@ def test_forced_release_is_refused_if_the_lock_has_a_new_owner(page, site):
     expect(dialog.get_by_role("button", name="Force release")).to_be_disabled()
     assert ["second"] == [each["owner"] for each in ask(port, "/lock/status?key=handed-over")[1]["holders"]]
     check_on_all_screens(page)
+
+
+def test_forced_release_is_not_sent_without_the_token_that_an_older_node_omits(page, site):
+    port = site.port("node1")
+    ask(port, "/lock/acquire", {"key": "older", "client_id": "first", "ttl": 60})
+    edit_bodies(page, lambda body: body.pop("highest_token", None))
+    page.goto("/#/locks?key=older")
+
+    press(page, "Force release")
+
+    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("Finish the upgrade first.")
+    assert ask(port, "/lock/release", {"key": "older", "client_id": "first"})[1]["ok"]
 
 
 @pytest.mark.parametrize("offset", [100, 9 * 8 << 20], ids=["small", "9 MiB"])
@@ -75,6 +88,25 @@ def test_edit_of_a_redis_key_changes_only_its_value(page, site, client, options)
 
     expect(page.locator("pre")).to_have_text('"new"')
     assert (b"new", before) == (client.get("edited"), metadata())
+
+
+def test_edit_shows_the_expiry_of_the_version_that_it_writes(page, site, client):
+    client.set("edited", "earlier", ex=500)
+    earlier = ask(site.port("cache1"), "/cache/line?key=edited")
+    replace_responses(
+        page, lambda _, name, body: earlier if (name, body) == ("cache.line", {"key": "edited"}) else None
+    )
+    client.set("edited", b"\xff\x00")
+    page.goto("/#/cache?key=edited")
+    expect(page.locator(".facts")).to_contain_text("min")
+    page.get_by_role("button", name="Edit").click()
+
+    expect(page.get_by_label("Expires in, seconds")).to_have_value("")
+    page.get_by_label("Expires in, seconds").fill("500")
+    page.get_by_role("button", name="Write if").click()
+
+    expect(page.get_by_role("status")).to_contain_text("Written as version")
+    assert (b"\xff\x00", True) == (client.get("edited"), 0 < client.ttl("edited") <= 500)
 
 
 def test_absent_key_is_created_only_while_it_is_absent(page, client):
@@ -118,6 +150,21 @@ def test_request_can_be_repeated_after_a_temporary_error(page, client):
     page.get_by_role("dialog").get_by_role("button", name="Delete").click()
 
     expect(page.get_by_role("status")).to_have_text("Deleted.")
+
+
+def test_later_errors_do_not_hide_that_an_attempt_may_have_run(page, client):
+    reasons = chain(["outcome_unknown"], repeat("no_leader"))
+    replace_responses(page, lambda node, name, body: error_of(next(reasons)) if name == "cache.delete" else None)
+    client.set("edited", 1)
+    page.goto("/#/cache?key=edited")
+    dialog = page.get_by_role("dialog")
+    press(page, "Delete")
+    expect(dialog.get_by_role("alert")).to_contain_text(re.compile("no leader.*Check the result"))
+    reasons = repeat("overloaded")
+
+    dialog.get_by_role("button", name="Delete").click()
+
+    expect(dialog.get_by_role("alert")).to_contain_text(re.compile("too busy.*Check the result"))
 
 
 def test_dialog_shows_the_outcome_if_its_list_is_gone(page, client):

@@ -24,6 +24,8 @@ export function Value({ site, asked }) {
   const value = useAnswer(site, !collection && page.answer ? "cache.line" : null, { key: name, with_value: true }, { every: 0 });
   useEffect(() => value.again(), [line.answer?.version]);
   const found = collection ?? value.answer;
+  // The poll has the more recent countdown, but it can belong to another version than the value.
+  const ofValue = line.answer?.version === value.answer?.version ? line.answer : value.answer;
   const mayChange = site.may("client");
   const mayEdit = mayChange && KEEPS_NUMBERS && value.answer && (!value.answer.ok || value.answer.editable);
   const tools = html`${site.of("cache").filter(({ stream }) => stream).map(({ id }) => html`
@@ -37,7 +39,7 @@ export function Value({ site, asked }) {
     ${value.answer?.ok ? html`<${Json} of=${value.answer.val} />` : null}
     ${line.answer?.ok ? html`<${Facts} line=${line.answer} at=${line.at} scope=${scope} mayChange=${mayChange} />` : null}
     ${collection ? html`<${Elements} site=${site} asked=${asked} scope=${page.scope} isOld=${page.isOld} page=${collection} />` : null}
-    ${mayEdit ? html`<${Edit} scope=${scope} name=${name} line=${value.answer} secondsLeft=${line.answer?.expires_in_s ?? null} />` : null}
+    ${mayEdit ? html`<${Edit} scope=${scope} name=${name} line=${value.answer} secondsLeft=${ofValue?.expires_in_s ?? null} />` : null}
   <//>`;
 }
 

@@ -188,13 +188,17 @@ export class Site {
     return this.atAnyNode(group, ({ stream }) => stream.ask(operation, body, { key, wait, permit }), node);
   }
 
-  /** Calls `attempt` with one node of the group after another, until it succeeds or another node would not help. */
+  /**
+   * Calls `attempt` with one node of the group after another, until it succeeds or another node would not help. The
+   * error has `mayHaveRun` if the outcome of any attempt is unknown.
+   */
   async atAnyNode(group, attempt, node) {
     let problem = new Lost(node ? `${node} cannot be reached.` : `No node of the group ${group} can be reached.`);
     for (const each of await this.#able(group, node)) {
       try {
         return await attempt(each);
       } catch (error) {
+        error.mayHaveRun = problem.mayHaveRun || error instanceof Lost || error.reason === "outcome_unknown";
         // A 400 or 404 is also retried, because during an upgrade another node may support the field or operation.
         const isElsewhere = error instanceof Lost || [400, 404, 503, 504].includes(error.status);
         if (!isElsewhere) throw error;

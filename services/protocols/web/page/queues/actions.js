@@ -7,7 +7,7 @@ import { count, plural } from "../shared/format.js";
 import { visible } from "../shared/names.js";
 import { change } from "../shared/route.js";
 import { CLOSED } from "./links.js";
-import { Subject, configPlan, unlessKnown } from "./plans.js";
+import { Subject, configPlan } from "./plans.js";
 import { sweepPlan } from "./sweeps.js";
 
 /** `is` is the response of `/queue/stats`. `group` is the message group that the page shows, if any. */
@@ -71,7 +71,6 @@ function deletePlan(site, scope, is) {
       plural(is.ready + is.delayed + is.dead + inFlight, "message")}, in all message groups.
       ${inFlight ? ` In flight: ${count(inFlight)}. Their consumers keep working.` : ""}
       ${is.dead_elsewhere ? html` Its dead letters in <${Subject} queue=${is.settings.dead_letter_queue} /> stay there.` : null}</p>`,
-    obstacle: unlessKnown(mark),
     // Use `force` only if the dialog warns about in-flight messages.
     ...sweepPlan(site, "queue.delete", { queue, as_of: mark, force: inFlight > 0 }, report),
     refusals: {

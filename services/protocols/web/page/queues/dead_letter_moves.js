@@ -6,7 +6,7 @@ import { Problem, useAnswer } from "../shared/components.js";
 import { count, plural } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { toChanged } from "./links.js";
-import { OLD_MARK, Subject, unlessKnown } from "./plans.js";
+import { OLD_MARK, Subject } from "./plans.js";
 
 /** The number of sources that are listed. Each message also links to its source. */
 const SOURCES_MAX = 10;
@@ -62,7 +62,6 @@ function movePlan({ queue, group, source }, { ready, mark }) {
       : html`${plural(ready, "ready message")} of ${subject} will be delivered again, each in the queue that it came from: all, on
         all pages.`}</p>
       <p>Messages that arrive from now on stay.</p>`,
-    obstacle: unlessKnown(mark),
     requests: [{ operation: "queue.move", body: { queue, group, source, as_of: mark } }],
     refusals: { changed: OLD_MARK, under_way: "Another move from this queue is running. Nothing was changed. Try again after its end." },
     run: async (send) => {

@@ -55,16 +55,15 @@ function editPlan(queue, own, typed, bind) {
   const wanted = (name) => (typed[name] !== "" ? Number(typed[name]) : name === "burst" && own.burst ? 0 : null);
   const changed = Object.keys(LIMITS).filter((name) => wanted(name) !== own[name]);
   const changes = Object.fromEntries(changed.map((name) => [name, wanted(name)]));
-  const plan = configPlan({ queue, group: own.group, ...changes }, own.settings_version);
   return {
-    ...plan,
+    ...configPlan({ queue, group: own.group, ...changes }, own.settings_version),
     yes: "Save",
     says: html`<p>These limits apply only to <${Subject} queue=${queue} group=${own.group} />. An empty field means the queue's default for its groups.</p>
       <div class="fields">${Object.entries(LIMITS).map(([name, [label, , meaning]]) => html`<label key=${name}>
         <span>${label} <span class="quiet">now ${ownLimit(own, name)}</span></span>
         <input type="number" min="0" step="any" ...${bind(name)} />
         <span class="quiet">${meaning}</span></label>`)}</div>`,
-    obstacle: !changed.length ? "Change a limit first." : !Object.values(changes).includes(null) ? plan.obstacle
+    obstacle: !changed.length ? "Change a limit first." : !Object.values(changes).includes(null) ? null
       : "One limit cannot return to the default alone. Type a number, or remove the whole exception.",
     run: (send) => send().then(() => "The exception is saved."),
   };

@@ -3,7 +3,7 @@
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { Action } from "../shared/action.js";
 import { count, plural } from "../shared/format.js";
-import { Subject, unlessKnown } from "./plans.js";
+import { Subject } from "./plans.js";
 import { sweepPlan } from "./sweeps.js";
 
 /** The states that can be purged, as [name of the tab, name of one message]. */
@@ -74,7 +74,6 @@ function redriveAllPlan(site, { queue, group }, { dead, mark }) {
     says: html`<p>${plural(dead, "dead letter")} of <${Subject} queue=${queue} group=${group} />${
       " will be delivered again, as if for the first time: all, on all pages."}</p>
       <p>Messages that fail from now on stay dead letters.</p>`,
-    obstacle: unlessKnown(mark),
     ...sweepPlan(site, "queue.redrive", { queue, group, as_of: mark }, (answer) => redriven(answer, dead)),
   };
 }
@@ -91,7 +90,6 @@ function purgePlan(site, { queue, state, group }, counts) {
     says: html`<p>${plural(counts[state], noun)} of <${Subject} queue=${queue} group=${group} />${
       " will be deleted permanently: all, on all pages."}</p>
       <p>Messages that reach this state from now on stay.</p>`,
-    obstacle: unlessKnown(counts.mark),
     ...sweepPlan(site, "queue.purge", { queue, state, group, as_of: counts.mark }, report),
   };
 }

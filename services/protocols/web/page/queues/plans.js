@@ -11,16 +11,10 @@ export function Subject({ queue, group }) {
   return html`${group ? html`the message group <strong><${Name} of=${group} /></strong> in ` : null}<strong><${Name} of=${queue} /></strong>`;
 }
 
-/** Returns the obstacle of a plan if an older node has not reported the value of its precondition. */
-export function unlessKnown(precondition) {
-  return precondition === undefined ? "This needs a newer release on all nodes. Finish the upgrade first." : null;
-}
-
 /** Returns the parts of a plan that changes settings, but only if they still have the `settings_version` that was shown. */
 export function configPlan(body, version, wait = 0) {
   const what = body.group ? "The exception of this group, or its queue," : "The queue or its settings";
   return {
-    obstacle: unlessKnown(version),
     requests: [{ operation: "queue.config", body: { ...body, if_version: version }, wait }],
     refusals: { changed: `${what} changed after this dialog opened. Nothing was saved. Close the dialog, and check the new state.` },
   };

@@ -8,7 +8,7 @@ import { Name } from "../shared/names.js";
 import { change, to, withoutEmpty } from "../shared/route.js";
 import { Pager, Status, useScope } from "../shared/scope.js";
 import { exactDuration } from "./exact.js";
-import { Subject, unlessKnown } from "./plans.js";
+import { Subject } from "./plans.js";
 
 const ROWS_MAX = 50;
 /** Labels for a last due time that enqueued no message. */
@@ -56,7 +56,6 @@ function deletePlan(schedule) {
     yes: "Delete schedule",
     says: html`<p><strong><${Name} of=${name} /></strong> (<${Timing} of=${schedule} />) stops sending messages to <${Subject}
       queue=${queue} />. Existing messages stay.</p>`,
-    obstacle: unlessKnown(version),
     requests: [{ operation: "queue.unschedule", body: { name, if_version: version } }],
     refusals: { changed: "The schedule was replaced since this dialog opened. Nothing was deleted." },
     run: async (send) => ((await send()).deleted ? "The schedule is deleted." : "The schedule was already deleted."),

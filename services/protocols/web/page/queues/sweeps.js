@@ -29,7 +29,9 @@ async function finish(site, operation, { queue, group }, answer) {
   if (!answer.sweep_id) return answer;
   const { done, limit } = await waitEnd(site, { queue, sweep_id: answer.sweep_id });
   if (operation !== "queue.redrive") return { ...answer, purged: done };
-  return { ...answer, moved: done, limit, dead: (await site.ask("queue.stats", { queue, group })).dead };
+  // The error of this read would claim that nothing was changed.
+  const { dead } = await site.ask("queue.stats", { queue, group }).catch(() => ({}));
+  return { ...answer, moved: done, limit, dead };
 }
 
 async function waitEnd(site, query) {

@@ -15,6 +15,8 @@ import { Status } from "./scope.js";
 
 const permit = takeChangePermit();
 const Host = createContext();
+/** The fields that bind a request to what the page has read. JSON would silently omit one that is undefined. */
+const PRECONDITIONS = ["as_of", "if_version", "max_token"];
 
 /**
  * A button that changes something. `id` is a literal name that no other place in the source uses. The outcome appears
@@ -116,7 +118,10 @@ function binding(typed, setTyped, field) {
 
 /** Replaces the requests of a plan with functions that send a copy of them. */
 function freeze(site, { requests = [], ...plan }) {
-  return { ...plan, sends: requests.map((request) => sender(site, request)) };
+  // An older node does not report the value of a precondition.
+  const isUnbound = requests.some(({ body = {} }) => PRECONDITIONS.some((name) => name in body && body[name] === undefined));
+  const obstacle = isUnbound ? "This needs a newer release on all nodes. Finish the upgrade first." : plan.obstacle;
+  return { ...plan, obstacle, sends: requests.map((request) => sender(site, request)) };
 }
 
 /** After a temporary error, the user may try again. The idempotency key stays, so the request takes effect once. */
@@ -124,8 +129,10 @@ function sender(site, { operation, body = {}, node, group, wait }) {
   const copy = parseWritten(stringify(body));
   const options = { node, group, wait, key: randomKey(), permit };
   let sent = null;
+  let mayHaveRun = false;
   const send = async () => {
     const answer = await site.ask(operation, copy, options).catch((error) => {
+      error.mayHaveRun = mayHaveRun ||= error.mayHaveRun;
       if (isTemporary(error)) sent = null;
       throw error;
     });

@@ -31,6 +31,6 @@ export function explain(error) {
   const cause = error instanceof Lost ? error.message : CAUSES[error.reason];
   if (!cause) return error.message;
   if (error.isPolled) return `${cause} The page keeps trying.`;
-  const isUnknown = error instanceof Lost || error.reason === "outcome_unknown";
+  const isUnknown = error.mayHaveRun || error instanceof Lost || error.reason === "outcome_unknown";
   return `${cause} ${isUnknown ? "Check the result before you try again." : "Nothing was changed. Try again later."}`;
 }
