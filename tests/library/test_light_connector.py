@@ -3,6 +3,7 @@
 import asyncio
 import random
 import re
+import sys
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
 
@@ -10,12 +11,12 @@ import pytest
 from aiohttp import web
 
 import mufakat
-from mufakat._connection import frames
+from mufakat._connection import frames, light, sessions
 from mufakat._connection.nodes import is_healthy
 from mufakat._connection.sessions import HttpConnector
 from mufakat_cli.client import CommandClient
 from mufakat_server.common.net.tls import Tls
-from tests.helpers import serving
+from tests.helpers import eventually, serving
 from tests.library.paths import HIT
 from tests.library.scripted import ScriptedNode
 from tests.tls import Authority, serving_tls
@@ -108,6 +109,26 @@ async def test_outcome_is_that_of_the_library(set_up, situation, monkeypatch):
     assert expected == await outcome_of(CommandClient(**arguments))
     assert re.search(text, expected), expected
     assert needs_aiohttp == bool(created)
+
+
+@pytest.mark.parametrize("situation", ["nothing", "other protocol", "redirect"])
+async def test_command_without_its_files_counts_an_unusual_node_as_unreachable(set_up, situation, monkeypatch):
+    monkeypatch.setitem(sys.modules, sessions.__name__, None)
+
+    outcome = await outcome_of(CommandClient(**await set_up(situation), timeout=0.3))
+
+    assert re.search("Unavailable.*restart this command", outcome), outcome
+
+
+async def test_long_command_loads_the_rest_of_its_code_before_it_needs_it(set_up, monkeypatch):
+    monkeypatch.setattr(light, "LOAD_AFTER_SECONDS", 0)
+    monkeypatch.delitem(sys.modules, sessions.__name__)
+    monkeypatch.delattr(mufakat._connection, "sessions")
+
+    async with CommandClient(**await set_up("node")) as client:
+        await client.ask("cache.get", {"key": "k"}, changes=False)
+
+        await eventually(lambda: hasattr(mufakat._connection, "sessions"))
 
 
 @pytest.mark.parametrize("kind", [mufakat.Client, CommandClient])

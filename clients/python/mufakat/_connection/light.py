@@ -2,6 +2,9 @@
 
 This module handles the ordinary cases: an accepted WebSocket, an error status, and a connection that fails with a
 system error. For anything else, such as a redirect or plain HTTP, it imports aiohttp and lets that start again.
+
+A command may run for weeks, and an upgrade may replace or remove its files in that time. So a long command imports
+aiohttp before it needs it.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
+from threading import Thread
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 from urllib.parse import urlencode, urlsplit
 
@@ -27,6 +31,8 @@ if TYPE_CHECKING:
 #: If a host has several IP addresses, the next one is tried after this time (RFC 8305).
 NEXT_ADDRESS_SECONDS = 0.25
 READ_BYTES = 256 << 10
+#: A command that is still connected after this time imports aiohttp.
+LOAD_AFTER_SECONDS = 10.0
 
 
 class _Message(NamedTuple):
@@ -96,14 +102,26 @@ class LightSocket:
             return self._writer.get_extra_info(name)
 
 
+def _load() -> type[Connector] | ImportError:
+    try:
+        from .sessions import HttpConnector
+    except ImportError as error:
+        return error
+    return HttpConnector
+
+
 class LightConnector:
     """A `Connector` for a process that does not fork, and that may import a module while its event loop runs."""
 
     def __init__(self, trust: CaFile | None) -> None:
         self._trust = trust
         self._full: Connector | None = None
+        self._loading: asyncio.TimerHandle | None = None
 
     async def open_socket(self, address: str, query: Mapping[str, str], headers: Mapping[str, str]) -> Socket:
+        if self._loading is None:
+            # The import gets a thread, because it would delay the renewal of a lock.
+            self._loading = asyncio.get_running_loop().call_later(LOAD_AFTER_SECONDS, Thread(target=_load).start)
         handshake = Handshake()
         target = f"/stream?{urlencode(query)}".removesuffix("?")
         if found := await self._get(address, target, {**headers, **handshake.headers}):
@@ -112,31 +130,34 @@ class LightConnector:
                 return socket
             socket.reset()
             raise NotUpgraded(head.status)
-        return await self._with_aiohttp().open_socket(address, query, headers)
+        return await self._with_aiohttp(address).open_socket(address, query, headers)
 
     async def read_readiness(self, address: str, headers: Mapping[str, str]) -> tuple[int, bool]:
         if found := await self._get(address, "/readyz", headers):
             socket, head = found
             socket.reset()
             return head.status, SICK_HEADER.lower() in head.fields
-        return await self._with_aiohttp().read_readiness(address, headers)
+        return await self._with_aiohttp(address).read_readiness(address, headers)
 
     async def open_http(
         self, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None, on_health: OnHealth | None
     ) -> HttpLink:
-        return await self._with_aiohttp().open_http(address, headers, parse_float, on_health)
+        return await self._with_aiohttp(address).open_http(address, headers, parse_float, on_health)
 
     async def read_health(self, address: str, headers: Mapping[str, str]) -> Health:
-        return await self._with_aiohttp().read_health(address, headers)
+        return await self._with_aiohttp(address).read_health(address, headers)
 
     async def close(self) -> None:
+        if self._loading is not None:
+            self._loading.cancel()
         if self._full is not None:
             await self._full.close()
 
-    def _with_aiohttp(self) -> Connector:
-        from .sessions import HttpConnector
-
-        self._full = self._full or HttpConnector(self._trust)
+    def _with_aiohttp(self, address: str) -> Connector:
+        if self._full is None:
+            if isinstance(loaded := _load(), ImportError):
+                raise Unreachable(f"{address}: {loaded}; if Mufakat was upgraded or moved, restart this command")
+            self._full = loaded(self._trust)
         return self._full
 
     async def _get(self, address: str, target: str, headers: Mapping[str, str]) -> tuple[LightSocket, Head] | None:
