@@ -81,8 +81,9 @@ def test_destructive_operation_needs_confirmation(page, site):
     """The example request for a purge may name a real queue."""
     ask(site.port("queue1"), "/queue/push", {"queue": "precious", "payload": 1})
     page.goto("/#/try?operation=queue.purge")
-    page.get_by_role("textbox", name="queue").fill("precious")
-    page.get_by_role("textbox", name="queue").press("Enter")
+    field = page.get_by_role("textbox", name="queue The name of the queue")
+    field.fill("precious")
+    field.press("Enter")
     expect(page.get_by_role("dialog")).to_contain_text('"queue": "precious"')
     assert ask(site.port("queue1"), "/queue/stats?queue=precious")[1]["ready"] > 0
 

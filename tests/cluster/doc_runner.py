@@ -26,7 +26,7 @@ COMMAND_SECONDS_MAX = 100.0
 #: briefly contacts its peers before it serves local hits again.
 VARIES = {
     "age_s", "ago_s", "expires_in_s", "lease", "fill", "lease_expires_in_s", "msg_id", "next_due", "node", "receipt",
-    "source", "token", "version",
+    "source", "token", "highest_token", "version",
 }  # fmt: skip
 
 #: Wraps curl to retry after a leader failure, with one idempotency key for all attempts, as the manual advises.

@@ -62,7 +62,7 @@ class Holder:
 class ClientBase:
     """The state that the locks, queues and caches of one `Client` share."""
 
-    #: A subclass chooses it, so that the `mufakat` command need not import aiohttp.
+    #: A subclass chooses it, so that the `mufakat` command need not load aiohttp.
     _connector: ClassVar[type[Connector]]
 
     def __init__(

@@ -39,6 +39,7 @@ from .backoff import Backoff
 from .caches import Change as Change
 from .caches import Versioned as Versioned
 from .errors import LockLost as LockLost
+from .errors import Unavailable as Unavailable
 from .holds import Hold as Hold
 from .locks import LockHolder as LockHolder
 from .messages import RETRY, Payload

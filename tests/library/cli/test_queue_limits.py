@@ -128,7 +128,7 @@ def test_idle_worker_waits_for_a_rate(queue, key, exits, monkeypatch, source):
 
     async def find_and_lift(client, source):
         found = await find(client, source)
-        await client.queue(key).configure(per_second=0)
+        await client.ask("queue.config", {"queue": key, "per_second": 0})
         return found
 
     find = worker.find_held_back

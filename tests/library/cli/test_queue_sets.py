@@ -105,7 +105,8 @@ def test_receive_names_the_queue_of_each_message(cli, key):
 def test_json_of_a_set_has_the_fields_of_one_queue(cli, key, count):
     def fields(*names):
         text = cli("queue", "receive", *names, "--json", "--max", count).stdout
-        return json.loads(text, object_hook=lambda found: {**found, "msg_id": "", "receipt": ""} | {"has": [*found]})
+        varying = dict.fromkeys(("msg_id", "receipt", "age_s"))
+        return json.loads(text, object_hook=lambda found: {**found, **varying, "has": [*found]})
 
     cli("queue", "send", key, "x", "--header", "a=b")
     expected = fields(key), fields(key)

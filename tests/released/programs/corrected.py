@@ -51,6 +51,14 @@ CORRECTED: dict[str, str] = {
         for name in ("Queue", "Queues")
     },
     **{
+        f'eca1a505: .{client}.{name}.{method}.type was "keyword-only = typing.Any"': (
+            "The default is the type of the queue. That is `Any` unless the program has given one."
+        )
+        for client in _CLIENTS
+        for name in ("Queue", "Queues")
+        for method in ("consume", "take", "take_many")
+    },
+    **{
         f'eca1a505: .{client}.Cache.cached.key was "keyword-only", and is "keyword-only = None"': "It is optional."
         for client in _CLIENTS
     },
