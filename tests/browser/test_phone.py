@@ -49,7 +49,7 @@ def long_names(site: Cluster) -> Iterator[None]:
     ask(queue, "/queue/push", {"queue": NAME, "payload": 1})
     ask(queue, "/queue/deq", {"queue": NAME, "consumer": f"worker@{NAME}", "visibility": 3600})
     ask(queue, "/queue/schedule", {"name": NAME, "queue": NAME, "payload": 1, "cron": "0 8 1 1 *"})
-    ask(cache, "/cache/put", {"key": NAME, "val": 1, "ttl": 3600})
+    ask(cache, "/cache/put", {"key": NAME, "val": 1, "ttl": 3540})
     with redis.Redis("127.0.0.1", redis_ports(site)["cache1"]) as client:
         client.xadd(f"{NAME}-stream", {"invoice": NAME})
         client.hset(f"{NAME}-hash", NAME, NAME)
