@@ -1,5 +1,8 @@
 """Tests that the web page and the API documentation are accessible, and readable on every screen."""
 
+import re
+from itertools import cycle
+
 import pytest
 from playwright.sync_api import expect
 
@@ -40,6 +43,21 @@ def test_single_slow_write_is_visible_in_the_chart(page):
     expect(chart.locator(".u-series")).to_have_count(4)
 
     page.wait_for_function(f"canvas => ({COLOURED})(canvas) >= 12", arg=chart.locator("canvas").element_handle())
+
+
+def test_caption_of_a_chart_has_each_node_although_their_samples_end_at_different_times(page):
+    ends = cycle((1_000, 1_001))
+
+    def stagger(body: dict) -> None:
+        if "lock.write_p99_ms" in body.get("columns", {}):
+            body["ends_at"] = next(ends) * body["seconds"]
+            body["columns"]["lock.write_p99_ms"] = [7, 7, 7]
+
+    edit_bodies(page, stagger)
+    page.goto("/#/charts")
+    chart = page.get_by_role("figure").filter(has_text="Write latency").first
+
+    expect(chart.locator("figcaption")).to_contain_text(re.compile(r": \w+ 7, \w+ 7, \w+ 7$"))
 
 
 @SCREENS

@@ -62,7 +62,9 @@ export function Chart({ title, unit, names, data }) {
     };
   }, [names.join(), theme]);
   useEffect(() => plot.current.setData(data), [data[0].at(-1), data[0].length]);
-  const now = names.map((name, line) => `${name} ${data[line + 1].at(-1) ?? "nothing"}`).join(", ");
+  // Nodes take their samples at different moments, so the last time may have no sample of a line yet.
+  const latest = (values) => values.slice(-2).findLast((value) => value !== undefined) ?? "nothing";
+  const now = names.map((name, line) => `${name} ${latest(data[line + 1])}`).join(", ");
   return html`<figure class="chart">
     <figcaption>${title} <span class="quiet">${unit}</span><span class="unseen">: ${now}</span></figcaption>
     <div ref=${place}></div>

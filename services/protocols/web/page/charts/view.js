@@ -37,7 +37,7 @@ export function Charts({ site }) {
 
 /**
  * Aligns one column of several nodes on a common time axis. Samples that end at about the same time share an x
- * value.
+ * value. A node without a sample for an x value has `undefined`.
  */
 function joined(nodes, histories, column) {
   const known = nodes.filter(({ id }) => histories[id]?.columns[column]);
@@ -47,7 +47,7 @@ function joined(nodes, histories, column) {
     const last = Math.round((end + clockAhead / 1000) / seconds);
     columns[column].forEach((value, index, all) => {
       const at = (last - (all.length - 1 - index)) * seconds;
-      if (!values.has(at)) values.set(at, Array(known.length).fill(null));
+      if (!values.has(at)) values.set(at, []);
       values.get(at)[line] = value;
     });
   });
