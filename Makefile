@@ -18,9 +18,10 @@ DEV := $(VENV)/.installed-dev
 BENCH := $(VENV)/.installed-bench
 
 # Third-party packages are installed only as wheels with locked hashes, because a source build would download unlocked
-# tools. The build tools for our own packages are locked, so that step needs no network.
+# tools. The build tools for our own packages are locked, so that step needs no network. The lock files are complete,
+# and an older pip rejects a dependency with an extra if it resolves them again.
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-INSTALL_LOCKED := $(INSTALL) --only-binary :all: --require-hashes --requirement
+INSTALL_LOCKED := $(INSTALL) --no-deps --only-binary :all: --require-hashes --requirement
 INSTALL_OURS := $(INSTALL) --no-index --no-deps --no-build-isolation --editable clients/python --editable .
 NOT_INSTALLED := { echo "The installation failed. The lock files cover Python 3.11 to 3.15; set" \
 	"PYTHON=/path/to/it after a 'make clean' if $(PYTHON) is another version."; exit 1; }
