@@ -14,9 +14,6 @@ from tempfile import TemporaryDirectory
 from release import numbering
 from release.commands import ReleaseError, run, try_run
 
-#: The folder of the suites that have passed. Each is a file, so that several runs can add them at once. Committed
-#: files let another clone resume the release.
-RESULTS = "release/passed"
 #: The settings for the author and the signatures. A clone does not inherit them from its origin.
 COPIED_SETTINGS = ("user.name", "user.email", "user.signingkey", "gpg.format", "commit.gpgsign", "tag.gpgsign")
 #: Nightly tests are skipped without these programs, and their part would still count as passed.
@@ -52,13 +49,18 @@ class Plan:
     def output(self) -> Path:
         return self.root / "dist" / self.name
 
+    @property
+    def passed(self) -> Path:
+        """The folder of the suites that have passed. Each is a file, so that several runs can add them at once."""
+        return self.root / "dist" / f"{self.version}-passed"
+
 
 def plan_release(root: Path, version: str, *, is_rehearsal: bool) -> Plan:
     """Checks the version and the repository. Raises ReleaseError if they do not allow a release."""
     if not (root / ".git").exists():
         raise ReleaseError(f"{root} is not a git clone. A release is made from a commit.")
     numbering.check_version(version, numbering.last_release(root, run("git", "tag", cwd=root).split()))
-    if changes := run("git", "status", "--porcelain", "--untracked-files=all", "--", f":!{RESULTS}", cwd=root):
+    if changes := run("git", "status", "--porcelain", "--untracked-files=all", cwd=root):
         raise ReleaseError(f"The working tree has changes. Commit or remove them first:\n{changes}")
     numbering.check_changelog(root)
     if not try_run("git", "var", "GIT_COMMITTER_IDENT", cwd=root):

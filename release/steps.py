@@ -15,7 +15,7 @@ from release.report import CHECKSUMS, step, summary, table, write_checksums
 from release.repository import Plan, commit_release, deliver
 from release.suites import run_suites
 
-DEPENDENCIES = "DEPENDENCIES.txt"
+DEPENDENCIES, TESTS = "DEPENDENCIES.txt", "TESTS.txt"
 
 CLUSTER_CHECKS = "3 nodes: version, /openapi.json, web page, lock, queue, cache"
 CLIENT_CHECKS = "version; lock, queue and cache calls"
@@ -29,6 +29,11 @@ def release(plan: Plan) -> None:
         artifacts.mkdir()
         checked = make_artifacts(plan, source, base, artifacts)
         passed = {} if plan.is_rehearsal else run_suites(plan, source, base)
+        if passed:
+            (artifacts / TESTS).write_text(f"{table(list(passed.items()))}\n", "utf-8")
+            checked[TESTS] = "when each suite has passed"
+        write_checksums(artifacts)
+        checked[CHECKSUMS] = f"verify with `sha256sum -c {CHECKSUMS}`"
         with uninterrupted():
             deliver(plan, source, artifacts)
             print(summary(plan, commit, checked, passed), flush=True)
@@ -70,13 +75,11 @@ def make_artifacts(plan: Plan, source: Path, base: str, artifacts: Path) -> dict
             check_nodes(cluster, source, plan.version)
             for library in libraries:
                 check_client(cluster, _environment(work, library), plan.version)
-    write_checksums(artifacts)
     return {
         **{path.name: f"installed; {CLUSTER_CHECKS}" for path in servers},
         **{path.name: f"installed; {CLIENT_CHECKS}" for path in libraries},
         saved.name: f"loaded; {CLUSTER_CHECKS}",
         DEPENDENCIES: f"all licences are known; the image's base is {base}",
-        CHECKSUMS: f"verify with `sha256sum -c {CHECKSUMS}`",
     }
 
 

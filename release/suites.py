@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from release.commands import ReleaseError, run, run_visibly
-from release.repository import RESULTS, Plan
+from release.repository import Plan
 
 SOAK, GATE = "soak", ".ci/run"
 #: No package or image runs the files at these paths.
@@ -75,9 +75,9 @@ def _select(suites: list[Suite], names: Sequence[str]) -> list[Suite]:
 def _result_file(plan: Plan, suite: Suite, base: str) -> Path:
     """Returns a path that depends on the tested files. The commit would not do, because each attempt makes one."""
     entries = run("git", "ls-tree", "-r", "-z", plan.parent, cwd=plan.root).split("\0")
-    ignored = tuple(f"{path}/" for path in (*suite.ignored, RESULTS))
+    ignored = tuple(f"{path}/" for path in suite.ignored)
     tested = [entry for entry in entries if not (entry.partition("\t")[2] + "/").startswith(ignored)]
     # A changed definition of the parts could move a failing test into a part that has passed.
     parts = run("git", "ls-tree", plan.parent, "tests/nightly.py", cwd=plan.root)
     digest = hashlib.sha256("\n".join([base, parts, *tested]).encode()).hexdigest()
-    return plan.root / RESULTS / f"{plan.version}_{suite.name.replace('/', '-')}_{digest[:16]}"
+    return plan.passed / f"{suite.name.replace('/', '-')}_{digest[:16]}"

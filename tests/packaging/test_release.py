@@ -13,7 +13,6 @@ from mufakat_cli.version import RELEASE
 from release import image, licences, repository, steps, suites
 from release.commands import ReleaseError, run
 from release.numbering import CHART, PAGES, UPGRADING, VERSION_FILE
-from release.report import write_checksums
 from release.repository import plan_release
 from release.suites import GATE, NOT_SHIPPED, Suite, suites_of
 from tests import nightly
@@ -37,7 +36,6 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
     def make_artifacts(plan, source, base, artifacts):
         (artifacts / "package").write_text(version_of(source))
-        write_checksums(artifacts)
         return {"package": "checked"}
 
     monkeypatch.setattr(steps, "make_artifacts", make_artifacts)
@@ -54,8 +52,8 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def state_of(clone: Path) -> str:
-    """Returns the branches, the tags, the uncommitted changes and the output folders."""
-    return run("sh", "-c", "git show-ref --head; git status --porcelain --ignored -- :!release; git diff", cwd=clone)
+    """Returns the branches, the tags, and the uncommitted changes outside the output folders."""
+    return run("sh", "-c", "git show-ref --head; git status --porcelain --ignored -- :!dist; git diff", cwd=clone)
 
 
 @pytest.mark.parametrize(
@@ -115,7 +113,7 @@ def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
         assert "90.10.0" in (text := (clone / page).read_text())
         assert not re.search(rf"(?<![\d.]){re.escape(RELEASE)}", text)
     assert "\nversion: 90.10.0\n" in (clone / CHART).read_text()
-    assert "package: OK" == run("sha256sum", "-c", "SHA256SUMS", cwd=clone / "dist/90.10.0")
+    assert "TESTS.txt: OK\npackage: OK" == run("sha256sum", "-c", "SHA256SUMS", cwd=clone / "dist/90.10.0")
     assert Version("90.10.0") < Version(commit(clone, int(time.time()) + 60)) < Version("90.10.1")
 
 
@@ -151,13 +149,14 @@ def test_a_release_resumes_with_the_suites_that_have_not_passed_on_this_code(
     steps.release(plan_release(clone, version, is_rehearsal=False))
 
     assert repeated.split() == ran.read_text().split()
-    assert ["one", "two", "gate"] == re.findall(r"^  (\w+) +passed in", capsys.readouterr().out, re.MULTILINE)
+    for report in (capsys.readouterr().out, (clone / "dist" / version / "TESTS.txt").read_text()):
+        assert ["one", "two", "gate"] == re.findall(r"^  (\w+) +passed in", report, re.MULTILINE)
 
 
-def test_another_clone_resumes_with_the_committed_results(clone, monkeypatch, tmp_path_factory):
+def test_another_clone_resumes_with_the_copied_results(clone, monkeypatch, tmp_path_factory):
     steps.run_in_advance(plan_release(clone, "91.0.0", is_rehearsal=False), ["one", "gate"])
     other = tmp_path_factory.mktemp("other")
-    run("sh", "-ec", f"git add .; git commit -m Results; git clone . {other}; cp .git/config {other}/.git", cwd=clone)
+    run("sh", "-ec", f"git clone . {other}; cp .git/config {other}/.git; cp -r dist {other}", cwd=clone)
     use_suites(monkeypatch, '[ "$0" = two ]')
 
     steps.release(plan_release(other, "91.0.0", is_rehearsal=False))
@@ -207,7 +206,7 @@ def test_a_rehearsal_runs_no_suite_and_leaves_only_its_folder(clone, monkeypatch
     for _ in range(2):
         steps.release(plan_release(clone, "91.0.0", is_rehearsal=True))
 
-    assert f"{before}\n!! dist/" == state_of(clone)
+    assert before == state_of(clone)
     assert ["91.0.0-rehearsal"] == [path.name for path in (clone / "dist").iterdir()]
     assert "REHEARSAL" in capsys.readouterr().out
 
@@ -223,7 +222,7 @@ def test_a_failed_release_leaves_the_repository_as_the_developer_left_it(clone, 
     with pytest.raises(ReleaseError):
         steps.release(plan)
 
-    assert (before, []) == (state_of(clone), list(clone.glob("dist/*")))
+    assert (before, []) == (state_of(clone), [path for path in clone.glob("dist/*") if path != plan.passed])
 
 
 @pytest.mark.parametrize("field", ["License-Expression: MIT AND GPL-3.0-only", "License: Ask us", "Summary: None"])
