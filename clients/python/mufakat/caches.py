@@ -20,7 +20,7 @@ from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
 from ._caching.results import ResultType, result_type_of
 from ._client_base import ClientBase
 from ._connection.subscription import Subscription
-from ._connection.unsupported import UNKNOWN_FIELD
+from ._connection.unsupported import is_unknown
 from ._values import as_stored, checked_batches, from_stored
 from .errors import Refused
 
@@ -160,7 +160,7 @@ class Cache:
             answer = await self._ask("cache.mget", {"keys": names, "only_values": True}, changes=False)
         except Refused as error:
             # The nodes of 0.4.0 have only the long form.
-            if not error.detail.startswith(UNKNOWN_FIELD):
+            if not is_unknown("only_values", error):
                 raise
             answer = await self._ask("cache.mget", {"keys": names}, changes=False)
             return {each["key"]: each["val"] for each in answer["items"] if each["hit"]}

@@ -8,9 +8,10 @@ from typing import Any, Generic, Literal
 
 from ._arguments import seconds, text
 from ._client_base import ClientBase
-from ._connection.unsupported import ask_if_supported
+from ._connection.unsupported import ask_if_supported, is_unknown
 from ._payload_types import Carried, stored_payload
 from ._values import from_stored
+from .errors import Refused
 
 #: Selects which messages are sent late if they became due while the cluster was down.
 Missed = Literal["none", "last", "all"]
@@ -122,9 +123,16 @@ class Scheduling(Generic[Carried]):
     async def schedules(self) -> list[Schedule]:
         """Returns the schedules of this queue, sorted by name."""
         found: list[Schedule] = []
-        body: dict[str, Any] = {}
+        body: dict[str, Any] = {"queue": self.name}
         while True:
-            page = await self.client.calls.ask("queue.schedules", body, changes=False)
+            try:
+                page = await self.client.calls.ask("queue.schedules", body, changes=False)
+            except Refused as error:
+                if not is_unknown("queue", error):
+                    raise
+                # The nodes of 0.4.0 list the schedules of all queues.
+                del body["queue"]
+                continue
             found += [_schedule(each) for each in page["schedules"] if each["queue"] == self.name]
             if not page["next"]:
                 return found

@@ -54,6 +54,7 @@ class UnscheduleBody(Struct, forbid_unknown_fields=True):
 
 class SchedulesQuery(Struct, forbid_unknown_fields=True):
     prefix: str = ""
+    queue: Annotated[str, Meta(description="only the schedules that send to this queue")] = ""
     after: str = ""
     limit: Annotated[int, Meta(ge=1, le=PAGE_MAX)] = PAGE_MAX
     failing: Annotated[bool, Meta(description="only schedules whose last run was missed, refused or skipped")] = False

@@ -124,7 +124,8 @@ async def unschedule(call: Call[QueueMachine], body: bodies.UnscheduleBody) -> U
 async def schedules(call: Call[QueueMachine], body: bodies.SchedulesQuery) -> Schedules:
     """List the schedules by name, with their next and last due times.
 
-    With `failing`, a page covers at most 10,000 schedules. So it may have no rows even if more pages follow.
+    With `queue` or `failing`, a page covers at most 10,000 schedules. So it may have no rows even if more pages
+    follow.
     """
     machine = await call.linearizable()
     shown: list[Schedule] = []
@@ -135,7 +136,7 @@ async def schedules(call: Call[QueueMachine], body: bodies.SchedulesQuery) -> Sc
         if len(shown) >= body.limit or size >= DELIVERY_BYTES_MAX or scanned >= SCANNED_MAX:
             return Schedules(schedules=shown, next=last)
         last = each.said.name
-        if not body.failing or each.outcome not in (None, "fired"):
+        if body.queue in ("", each.said.queue) and not (body.failing and each.outcome in (None, "fired")):
             shown.append(_shown(each))
             size += len(each.said.payload)
     return Schedules(schedules=shown, next=None)

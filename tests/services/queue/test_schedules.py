@@ -65,6 +65,13 @@ async def test_search_for_failing_schedules_continues_after_an_empty_page(served
     assert [each["name"] for each in await shown(served, failing="true", after="tick")] == ["z"]
 
 
+async def test_list_of_one_queue_omits_the_schedules_of_the_others(served):
+    for name, queue in (("a", "mail"), ("b", "mail-2"), ("c", "mail")):
+        await served.ok("schedule", TICK | {"name": name, "queue": queue})
+
+    assert [each["name"] for each in await shown(served, queue="mail")] == ["a", "c"]
+
+
 async def test_cron_schedule_fires_every_monday_at_eight(served):
     """The schedule fires exactly once, never early, and is then due a week later."""
     assert (await served.ok("schedule", WEEKLY))["next_due"] == AT_EIGHT

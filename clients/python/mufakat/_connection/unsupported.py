@@ -35,7 +35,7 @@ async def ask_if_supported(
         try:
             return await calls.ask(operation, body, changes=changes, final=(NOT_UPGRADED,))
         except MufakatError as error:
-            if error.detail.startswith((f"{UNKNOWN_FIELD} `{field}`", f"{UNKNOWN_PARAMETER} `{field}`")):
+            if is_unknown(field, error):
                 raise unsupported(field) from error
             if error.detail != NOT_UPGRADED:
                 raise
@@ -44,6 +44,11 @@ async def ask_if_supported(
                 break
         await asyncio.sleep(BETWEEN_CALLS.delay(attempt))
     raise unsupported(field)
+
+
+def is_unknown(field: str, error: MufakatError) -> bool:
+    """Returns True if the error is an older node's response to this new field."""
+    return error.detail.startswith((f"{UNKNOWN_FIELD} `{field}`", f"{UNKNOWN_PARAMETER} `{field}`"))
 
 
 def unsupported(feature: str) -> Refused:
