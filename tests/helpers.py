@@ -97,6 +97,13 @@ async def serving(
         yield client
 
 
+def numbers_about(page: str, topic: str) -> set[int]:
+    """Returns the numbers in those paragraphs, list items and table rows of a docs page that contain `topic`."""
+    parts = re.split(r"\n(?=\n|[-|] )", (Path(__file__).parents[1] / "docs" / page).read_text("utf-8"))
+    text = " ".join(part for part in parts if topic in part)
+    return {int(number.replace(",", "")) for number in re.findall(r"\d+(?:,\d{3})*", text)}
+
+
 def code_blocks(page: str, language: str) -> list[str]:
     """Returns the code blocks in `language` from a page in docs/."""
     text = (Path(__file__).parents[1] / "docs" / page).read_text("utf-8")

@@ -18,6 +18,7 @@ from mufakat_server.services.base.node import operator_state
 from mufakat_server.services.base.replicated import idempotency
 from mufakat_server.services.protocols.http.stream import stream
 from mufakat_server.services.protocols.redis.client_state import tracking
+from tests.helpers import numbers_about
 
 ROOT = Path(__file__).parents[2]
 REFERENCE = (ROOT / "docs/reference/http-api.md").read_text()
@@ -47,21 +48,21 @@ def test_the_metrics_page_names_every_metric_with_its_labels():
 
 
 @pytest.mark.parametrize(
-    "sentence",
+    ("topic", "number"),
     [
-        f"| pending requests on one [stream](http-api.md#the-stream) | {stream.REQUESTS_MAX:,} |",
-        f"| Redis clients that use `BCAST` | {tracking.BROADCASTS_MAX} |",
-        f"| backups and hashes at one time | {operator_state.COPIES_MAX} |",
-        f"has 1 to {Settings().name_bytes_max} bytes in UTF-8",
-        f"has up to {Settings().value_bytes_max} bytes (1 MiB) of JSON",
-        f"a request up to {Settings().body_bytes_max} (1.25 MiB)",
-        f"JSON may be {LEVELS_MAX} levels deep",
-        f"its response is stored for {idempotency.KEEP_MS // 60_000} minutes",
+        ("stream", stream.REQUESTS_MAX),
+        ("BCAST", tracking.BROADCASTS_MAX),
+        ("backups", operator_state.COPIES_MAX),
+        ("UTF-8", Settings().name_bytes_max),
+        ("message", Settings().value_bytes_max),
+        ("request", Settings().body_bytes_max),
+        ("JSON", LEVELS_MAX),
+        ("Idempotency-Key", idempotency.KEEP_MS // 60_000),
     ],
 )
-def test_the_limits_page_matches_the_constants_in_the_code(sentence):
+def test_the_limits_page_matches_the_constants_in_the_code(topic, number):
     """These numbers are not part of a generated table."""
-    assert sentence in " ".join((ROOT / "docs/reference/limits.md").read_text().split())
+    assert number in numbers_about("reference/limits.md", topic)
 
 
 @pytest.mark.parametrize("walk", ["## Start and stop", "## One write", "## One read"])

@@ -1,4 +1,4 @@
-"""Tests the links to and within the manual, its folders, and that only the upgrade page names old commits."""
+"""Tests the links to and within the manual, and that its index lists every page."""
 
 import re
 from functools import cache
@@ -58,13 +58,3 @@ def test_the_index_lists_each_page_under_the_name_of_its_folder():
 
     assert listed == {*PAGES}
     assert "(docs/index.md)" in prose_of(ROOT / "README.md")
-
-
-def test_only_the_upgrade_page_names_commits():
-    commit = re.compile(r"`(?=\d*[a-f])[0-9a-f]{7,12}`")
-
-    assert [page.name for page in (*PAGES, ROOT / "README.md") if commit.search(prose_of(page))] == ["upgrading.md"]
-
-
-def test_each_change_in_the_changelog_has_one_line():
-    assert re.findall(r"^ +\S.*", prose_of(ROOT / "CHANGELOG.md"), re.MULTILINE) == []

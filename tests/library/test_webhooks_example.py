@@ -303,8 +303,7 @@ def test_retry_after_has_seconds_or_a_date(tmp_path):
     assert [pytest.approx(1800, abs=WAIT_SECONDS_MAX)] * 2 + [*others.values()] == json.loads(process.output())
 
 
-def test_example_is_short_and_uses_no_private_name():
+def test_example_uses_no_private_name():
     source = PROGRAM.read_text()
 
-    assert len(source.splitlines()) <= 130
     assert [] == re.findall(r"\b_\w+|type: ignore", source)

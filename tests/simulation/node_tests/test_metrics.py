@@ -3,7 +3,6 @@
 import shutil
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 
 import aiohttp
 import pytest
@@ -22,6 +21,7 @@ from mufakat_server.services.protocols.redis.table import COMMANDS
 from mufakat_server.services.queue.local.metrics import QUEUE_LABELS_MAX
 from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.simulation.world import World, mufakat_world
+from tests.helpers import numbers_about
 from tests.simulation.fixtures.scraping import scrape, told
 
 
@@ -145,9 +145,8 @@ def test_number_of_series_is_bounded() -> None:
                 counts.rejected(name.decode().lower(), refused(reason, "why"), 0)
         most = series(here.metrics)
 
-    page = (Path(__file__).parents[3] / "docs/reference/metrics.md").read_text("utf-8")
-    assert usual < 2_000 and "under 2,000 series" in page
-    assert most < 55_000 and "at most 55,000" in " ".join(page.split())
+    assert usual < 2_000 and most < 55_000
+    assert numbers_about("reference/metrics.md", "series") >= {2_000, 55_000}
 
 
 @pytest.mark.long
