@@ -41,7 +41,7 @@ from .local.renewals import Renewals
 from .local.sharing import Sharing
 from .local.uses import UseReporter
 from .local.write_batcher import WriteBatcher
-from .reading import find, read_many, read_one, read_rows, read_values
+from .reading import find, find_values, read_many, read_one, read_rows, read_values
 from .replica import CacheReplica
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from .replicated.expiry_and_invalidation import INVALIDATED_TOPIC
@@ -225,6 +225,11 @@ async def edit(call: Call[CacheMachine], body: bodies.EditBody) -> answers.Writt
     return done_of(await write(call, command, len(command.key) + len(command.value)), answers.Written)
 
 
+def _mget_hits(call: Call[CacheMachine], body: bodies.KeysBody) -> answers.Values | None:
+    values = find_values(call, body.keys) if body.only_values else None
+    return None if values is None else answers.Values(values=values)
+
+
 @cache.answers(
     "cache.mget",
     post("/cache/mget"),
@@ -232,6 +237,7 @@ async def edit(call: Call[CacheMachine], body: bodies.EditBody) -> answers.Writt
     refuses=(*READ, "quota"),
     right="reader",
     example={"keys": ["a", "b"]},
+    at_once=_mget_hits,
 )
 async def mget(call: Call[CacheMachine], body: bodies.KeysBody) -> answers.Items | answers.Values:
     """Read several values.
@@ -239,6 +245,8 @@ async def mget(call: Call[CacheMachine], body: bodies.KeysBody) -> answers.Items
     The read is atomic. Unlike a single read, this request never grants a lease to compute a missing value. A node
     records all keys that it starts to cache in one log entry.
     """
+    if (hits := _mget_hits(call, body)) is not None:
+        return hits
     keys = bodies.keys_of(call.context, body.keys)
     if body.only_values:
         return answers.Values(values=await read_values(call, keys))

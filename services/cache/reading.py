@@ -62,6 +62,18 @@ _ABSENT: Found = {"hit": False, "state": "I"}
 _NOT_FILLED: ReadResult = {"hit": False, "val": None, "state": "I"}
 
 
+class SupersededLine(Struct, frozen=True):
+    """The value that a fill returned. It stands in for a `Line` that was changed or removed before the fill's result
+    arrived. It has no `expires_at`, because a fill does not return the expiry time."""
+
+    value: bytes | Collection
+    version: int
+    tags: tuple[str, ...] = ()
+
+
+Row = Line | SupersededLine
+
+
 def find(call: Call[CacheMachine], asked: ReadBody) -> LocalLine | None:
     """Returns the line if the read is a local hit, otherwise None. Raises `ApiError` (400, 403) for a bad request."""
     context = call.context
@@ -112,9 +124,23 @@ async def read_many(call: Call[CacheMachine], keys: list[str]) -> list[Item]:
 
 async def read_values(call: Call[CacheMachine], keys: list[str]) -> dict[str, Raw]:
     """Works like `read_many`, but returns only the keys that exist and their values."""
+    return _values_of(call, keys, await read_rows(call, keys))
+
+
+def find_values(call: Call[CacheMachine], keys: list[str]) -> dict[str, Raw] | None:
+    """Works like `read_values` if every key is a local hit, otherwise returns None."""
+    if (lines := local_cache(call.context).coherence.may_serve_all(keys)) is None:
+        return None
+    values = _values_of(call, keys, lines)
+    call.context.metrics.served.cache_reads += len(lines)
+    call.context.metrics.cache_hit_total.add(len(lines))
+    return values
+
+
+def _values_of(call: Call[CacheMachine], keys: list[str], rows: Mapping[str, Row | None]) -> dict[str, Raw]:
     values = {
         key: Raw(row.value if type(row.value) is bytes else json_of(row.value, len(keys)))
-        for key, row in (await read_rows(call, keys)).items()
+        for key, row in rows.items()
         if row is not None
     }
     _note_size(call, keys, sum(map(len, values.values())))
@@ -143,18 +169,6 @@ async def _hit_or_fill(call: Call[CacheMachine], coherence: Coherence, keys: lis
             elif line.version != results[key].get("version"):
                 results[key] = {**hit_of(coherence, line, len(keys)), "source": "fill"}
     return results
-
-
-class SupersededLine(Struct, frozen=True):
-    """The value that a fill returned. It stands in for a `Line` that was changed or removed before the fill's result
-    arrived. It has no `expires_at`, because a fill does not return the expiry time."""
-
-    value: bytes | Collection
-    version: int
-    tags: tuple[str, ...] = ()
-
-
-Row = Line | SupersededLine
 
 
 async def read_rows(call: Call[CacheMachine], keys: Sequence[str]) -> Mapping[str, Row | None]:

@@ -87,8 +87,20 @@ class Coherence:
         granted = self.hit(key)
         return None if granted is None else granted.line
 
-    def hit(self, key: str) -> LocalLine | None:
-        """Works like `may_serve`, but returns the line together with its pre-encoded responses."""
+    def may_serve_all(self, keys: Iterable[str]) -> dict[str, Line] | None:
+        """Returns the lines of all keys if this node may serve each of them right now, otherwise None."""
+        lines = {}
+        for key in keys:
+            if (granted := self.hit(key, False)) is None or granted.line is None:
+                return None
+            lines[key] = granted.line
+        return lines if self._node.may_serve_locally() else None
+
+    def hit(self, key: str, checks_lease: bool = True) -> LocalLine | None:
+        """Works like `may_serve`, but returns the line together with its pre-encoded responses.
+
+        Only `may_serve_all` clears `checks_lease`, because it checks the lease once, after the last key.
+        """
         granted = self._held.find(key)
         if granted is None and (not self.is_sharing or (granted := self._grant_released(key)) is None):
             return None
@@ -103,7 +115,7 @@ class Coherence:
         if line.expires_at is not None and not store.is_live(line, self._node.cluster_time_ms()):
             # The line has expired by this node's clock estimate. Read through the log, so that the leader decides.
             return None
-        if key in store.unsettled or not self._node.may_serve_locally():
+        if key in store.unsettled or (checks_lease and not self._node.may_serve_locally()):
             return None
         self._held.touch(key)
         if line.touched <= self.uses.horizons[line.category]:

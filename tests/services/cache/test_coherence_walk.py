@@ -219,7 +219,9 @@ class Walk:
         """Reads every key from every node's memory and returns a description of the first stale hit."""
         for key in KEYS:
             for node in self.nodes.values():
-                line = node.coherence.may_serve(key)
+                line, other = node.coherence.may_serve(key), node.coherence.may_serve(KEYS[0])
+                together = {key: line, KEYS[0]: other} if line and other else None
+                assert node.coherence.may_serve_all([key, KEYS[0]]) == together
                 if line is None:
                     continue
                 self.hits += 1

@@ -144,6 +144,23 @@ async def test_mget_with_only_values_omits_the_missing_keys(cluster, node):
     assert (metrics.cache_hit_total.labels().value, metrics.cache_miss_total.labels().value) == (4, 2)
 
 
+async def test_mget_of_local_hits_counts_each_key_once_and_sees_a_later_write(cluster):
+    writer, reader = NODES[:2]
+    asked, hits = (
+        {"keys": ["b", "a", "b"], "only_values": True},
+        cluster.hosts[reader].metrics.cache_hit_total.labels(),
+    )
+    await cluster.post("/cache/mput", {"items": [{"key": "a", "val": 1}, {"key": "b", "val": 2}]}, writer)
+    await cluster.post("/cache/mget", asked, reader)
+    index = cluster.log.index
+
+    assert (await cluster.post("/cache/mget", asked, reader))["values"] == {"b": 2, "a": 1}
+    assert (cluster.log.index, hits.value) == (index, 4)
+
+    await cluster.post("/cache/put", {"key": "a", "val": 3}, writer)
+    assert (await cluster.post("/cache/mget", asked, reader))["values"] == {"b": 2, "a": 3}
+
+
 @pytest.mark.parametrize("key", ["", "a\nb", "x" * 70_000, "é" * 40_000], ids=["empty", "control", "long", "utf8"])
 async def test_mget_checks_each_key(cluster, key):
     refused = await cluster.post("/cache/mget", {"keys": ["a", key, "other"]}, status=400)

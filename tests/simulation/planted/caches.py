@@ -15,7 +15,7 @@ BUGS = (
     Bug(
         "hit_after_the_lease",
         f"{_COHERENCE}.hit",
-        " or not self._node.may_serve_locally()",
+        " or (checks_lease and not self._node.may_serve_locally())",
         "",
         group="cache",
         symptom="a node that is cut off serves what others have replaced",

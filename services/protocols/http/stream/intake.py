@@ -22,8 +22,8 @@ from mufakat_server.services.cache.request_limits import body_bytes_of
 ENVELOPE_BYTES_MAX = 4_096
 #: A stream may buffer this many bytes without the budget.
 FREE_BYTES = 1536 << 10
-#: A frame of this size has room for a read of a long key.
-SHORT_FRAME_BYTES_MAX = 512
+#: A frame of this size has room for a read of a hundred keys.
+SHORT_FRAME_BYTES_MAX = 4_096
 #: A client's pings are stuck behind its large frame. So the node sends pongs at this interval without being asked.
 PONG_SECONDS = 0.5
 _PONG = b"\x8a\x00"
