@@ -1,11 +1,14 @@
-# All project tasks. They work in a fresh clone with Python 3.11 and make. `make help` lists them.
+# All project tasks. They work in a fresh clone with Python 3.11 or newer and make. `make help` lists them.
 
 TOPOLOGY ?=
 MODE ?=
 PORT_OFFSET ?=
 GROUP ?= lock
 NODE ?=
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# The image and the published figures use 3.13 (docs/internals/benchmarks.md#python-versions). The loop starts each
+# candidate, because pyenv also lists versions that are not activated, and Debian packages `ensurepip` separately.
+PYTHON ?= $(shell for name in python3.13 python3.14 python3.12 python3.11 python3.15; do \
+	$$name -c 'import ensurepip' 2> /dev/null && command -v $$name && exit; done; command -v python3)
 MAMBA ?= micromamba
 
 VENV := .venv

@@ -13,7 +13,7 @@ runs:
     # The tests run as root, but pip uses its cache only for the user who owns it.
     - name: Install the locked packages
       shell: bash
-      run: make .venv/.installed-dev
+      run: make .venv/.installed-dev PYTHON=python3.11
 
     # The tests start their own servers, so the services of these packages are stopped.
     - name: Install Prometheus and Redis, and fetch the base image
