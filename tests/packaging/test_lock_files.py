@@ -124,7 +124,9 @@ def test_all_lock_files_allow_the_same_files_of_a_package():
 
 #: The allowed arguments of `pip install` and `pip download`, without the output and destination flags.
 #: Third-party packages must come from a lock file. This project's packages must install without downloads.
-LOCKED = re.compile(r"--only-binary :all: --require-hashes --requirement (/src/)?release/requirements/(\w+)\.txt")
+LOCKED = re.compile(
+    r"(?:--no-deps )?--only-binary :all: --require-hashes --requirement (/src/)?release/requirements/(\w+)\.txt"
+)
 OURS = re.compile(r"--no-index --no-deps --no-build-isolation (--editable clients/python --editable \.|/src)")
 HARMLESS_FLAGS = (
     "--quiet --disable-pip-version-check ",
