@@ -134,7 +134,7 @@ demo: $(DEV)  ## show a cluster under load while its leader is killed: PICTURE=f
 
 ##@ Development
 
-test: $(TEST)  ## run the main tests (two minutes on two processors)
+test: $(TEST)  ## run the main tests (four minutes on two processors)
 	@$(PYTEST) --tier main
 
 lint: $(DEV)  ## check the style and the types

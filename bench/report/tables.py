@@ -97,7 +97,8 @@ def _headline(results: Results) -> str:
         found = [each for case in STREAM_CASES if of_peer(case).system == peer and (each := ratio(peers, case))]
         if not found:
             raise ValueError(f"The runs of {peer} are missing. Run `make bench ONLY=peers`.")
-        return f"{min(found):.1f} to {max(found):.1f}"
+        # One decimal would round a small loss up to 1.0.
+        return f"{min(found):.2f} to {max(found):.2f}"
 
     return _paragraph(
         f"Three nodes and their clients on {peers.machine.processors} processors handle about {per_second(WRITE)} "
@@ -105,7 +106,7 @@ def _headline(results: Results) -> str:
         f"{per_second(LOCK_CYCLE)} locks or {per_second(QUEUE_CYCLE)} "
         f"acknowledged messages per second over the stream. In short runs, Mufakat reaches {ratios(ETCD)} "
         f"times the rate of etcd, and {ratios(NATS)} times that of NATS JetStream "
-        "([performance](docs/concepts/performance.md))."
+        f"([performance](docs/concepts/performance.md)). The nodes ran on Python {peers.machine.python}."
     )
 
 
