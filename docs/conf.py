@@ -19,7 +19,7 @@ project = "Mufakat"
 version = release = RELEASE
 copyright = "the authors of Mufakat, under the Apache License 2.0"
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+extensions = ["myst_parser"]
 root_doc = "docs/index"
 include_patterns = [
     "docs/**.md", "CHANGELOG.md", ".github/[CS]*.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md",
@@ -31,20 +31,6 @@ include_patterns = [
 exclude_patterns = [".[!g]*", ".git", "build", "**/__pycache__"]
 # Generate the same heading anchors as code hosts do.
 myst_heading_anchors = 4
-
-# The Python API reference. Docstrings mark code with single backticks, as Markdown does.
-default_role = "literal"
-add_module_names = autodoc_inherit_docstrings = False
-autodoc_member_order = "bysource"
-napoleon_use_ivar = python_use_unqualified_type_names = True
-python_maximum_signature_line_length = 100
-toc_object_entries_show_parents = "hide"
-#: Members that only the library's own modules call.
-INTERNAL_MEMBERS = {
-    "begin", "calls", "conclude", "end_by", "end_through", "error_of", "fail", "for_leading", "guard", "is_entered",
-    "is_held", "new_calls", "on_closed", "on_entered", "on_lost", "renew", "renew_at_s", "renew_through",
-    "see_through", "state_after_nack", "visibility", "wait_requests", "workers",
-}  # fmt: skip
 
 html_theme = "furo"
 html_title = "Mufakat"
@@ -82,12 +68,6 @@ def inline_drawings(app: Sphinx, tree: nodes.document, page: str) -> None:
             image.replace_self(nodes.raw("", drawing.replace('role="img"', told, 1), format="html"))
 
 
-def skip_internal_member(app: Sphinx, kind: str, name: str, *_: object) -> bool | None:
-    """Returns True for a member that the API reference omits. None leaves the decision to autodoc."""
-    return True if name in INTERNAL_MEMBERS else None
-
-
 def setup(app: Sphinx) -> None:
-    app.connect("autodoc-skip-member", skip_internal_member)
     app.connect("source-read", add_sidebar)
     app.connect("doctree-resolved", inline_drawings)

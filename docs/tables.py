@@ -4,7 +4,7 @@
 
 A generated table lies between a start marker and `<!-- end -->`. For example, `<!-- operations of lock -->` starts
 the table of lock operations, and `<!-- refusals -->` starts the table of errors. `_TABLES` lists the other markers.
-The rest of each page is maintained by hand.
+`python_api` fills the markers of the Python API reference. The rest of each page is maintained by hand.
 """
 
 import re
@@ -30,6 +30,7 @@ from msgspec.inspect import (
 )
 
 import mufakat_server.services.protocols.redis.commands  # noqa: F401  # Registers the commands.
+from docs import python_api
 from mufakat_server.common.names import has_alias
 from mufakat_server.common.settings.config import SETTINGS, Setting, Settings
 from mufakat_server.services.base.api.answers import NotDone, NotKept
@@ -50,6 +51,7 @@ PAGES = (
     "reference/settings.md",
     "reference/redis-commands.md",
     "internals/coherence.md",
+    python_api.PAGE,
 )
 
 #: Fields that any response may have. The page describes them once, so the tables omit them.
@@ -84,7 +86,8 @@ def page(name: str) -> str:
         rows = operations(match["family"]) if match["family"] else _TABLES[match["table"]]()
         return match["end"].join([f"<!-- {match[1]} -->", *rows, "<!-- end -->"])
 
-    return _BLOCK.sub(block, (FOLDER / name).read_text("utf-8"))
+    text = (FOLDER / name).read_text("utf-8")
+    return python_api.filled(text) if name == python_api.PAGE else _BLOCK.sub(block, text)
 
 
 def families() -> tuple[str, ...]:

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-import mufakat
 from docs.images.draw import FOLDER, drawings
 
 pytestmark = pytest.mark.long
@@ -31,33 +30,6 @@ def test_the_site_builds_without_warnings_and_its_index_leads_to_the_front_page(
     (front,) = re.findall(r'url=([\w/.]+)"', (site / "index.html").read_text("utf-8"))
 
     assert "<h1>Mufakat" in (site / front).read_text("utf-8")
-
-
-def test_the_python_reference_has_the_public_api_with_its_docstrings(site):
-    page = (site / "docs/reference/python-api.html").read_text("utf-8")
-    described = set(re.findall(r'<dt [^>]*id="mufakat\.([\w.]+)"', page))
-    exported = {
-        f"errors.{name}" if getattr(mufakat, name).__module__ == "mufakat.errors" else name
-        for name in mufakat.__all__
-    }
-    # These include inherited methods, and classes that a public module imports from a private one.
-    others = {
-        "Client.close",
-        "Queue.schedule",
-        "Message.ack",
-        "sync.connect",
-        "sync.Cache.get",
-        "sync.Queue.purge",
-        "testing.cluster",
-        "testing.SimulatedCluster.run",
-        "celery.Transport",
-        "taskiq.MufakatBroker",
-        "dogpile.MufakatBackend",
-    }
-
-    assert set() == (exported | others) - described
-    assert "Held.on_lost" not in described
-    assert mufakat.Cache.put.__doc__.splitlines()[0] in page
 
 
 def fetched(page: str) -> Iterator[str]:

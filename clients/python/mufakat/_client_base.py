@@ -178,7 +178,9 @@ class ClientBase:
         wait: float = 0.0,
         key: str | None = None,
     ) -> dict[str, Any]:
-        """Calls any operation of the API reference, such as `lock.status`, with the usual retries.
+        """Calls any operation of the HTTP API by its name, with the usual retries. Use it if no method exists::
+
+            status = await mk.ask("lock.status", {"key": "invoice:42"}, changes=False)
 
         Args:
             body: the fields of the request.
@@ -190,7 +192,7 @@ class ClientBase:
             The response body, in which `ok` may be false.
 
         Raises:
-            MufakatError: see `errors`.
+            MufakatError: the cluster has rejected the request, or has not responded in time.
         """
         wait = seconds(wait, "wait")
         return await self.calls.ask(operation, body or {}, changes=changes, wait=wait, key=key_of(key))

@@ -10,6 +10,8 @@ from random import uniform
 class Backoff:
     """Exponential backoff: the delay starts at `first` seconds and grows by `factor` up to `longest` seconds.
 
+    Pass it as `retry` to `Queue.worker` or `Client.queue`. All its arguments are keywords.
+
     Attributes:
         jitter: each delay varies randomly by up to this fraction, so that retries are spread out.
         max_attempts: the total number of attempts, or None. The queue's `max_deliveries` applies too.

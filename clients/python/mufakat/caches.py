@@ -107,7 +107,11 @@ class Change:
 
 
 class Cache:
-    """The cache, or the keys under one prefix. Use `Client.cache` to create it."""
+    """The cache, or the keys under one prefix. Use `Client.cache` to create it.
+
+    Reads are linearizable: they never return a value that a completed write has replaced. Each write gives its key a
+    higher *version*. Pass that number as `if_version` to write only if nobody else has changed the key.
+    """
 
     def __init__(self, client: ClientBase, prefix: str) -> None:
         self._client = client
@@ -250,7 +254,9 @@ class Cache:
             await self._ask("cache.commit", {"delete": batch})
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        """Deletes a key. Returns False if the key was absent and no value had its key tag.
+        """Deletes a key. Returns False if there was nothing to delete.
+
+        It also deletes the values that have its *key tag*, such as some results of `Cache.cached` for this key.
 
         Raises:
             VersionMismatch: the current version differs from `if_version`.
@@ -302,7 +308,7 @@ class Cache:
 
         Raises:
             Exception: any error from `load`. The next caller may then compute the value.
-            MufakatError: only with `required`; see `errors`.
+            MufakatError: `required` is set, and the cache is unavailable or rejects the value.
         """
         call = self._call_maker(ttl, lease, required)(CallKey(key, tags), result_type_of(load, type))
         with call:

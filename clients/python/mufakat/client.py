@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 
 
 class Client(ClientBase):
-    """An asyncio client for a cluster. It connects on the first call.
+    """An asyncio client for a cluster. It connects on the first call. `connect` creates it.
 
     Many tasks of one event loop can share the client, and their concurrent requests are batched. After that loop is
     closed, another loop can use the client.
 
     Args:
-        parse_float: parses JSON numbers that have a decimal point or an exponent. The default is `float`. See
-            `connect` for the other arguments.
+        addresses, token, timeout, name, ca, middleware: see `connect`.
+        parse_float: parses JSON numbers that have a decimal point or an exponent. The default is `float`.
 
     Attributes:
         name: identifies this client as a consumer, and is the prefix of its lock owner names.
@@ -52,7 +52,10 @@ class Client(ClientBase):
         take: int = 1,
         value: str = "",
     ) -> Lock:
-        """Returns a lock for use in an `async with`.
+        """Returns the lock with this key. An `async with` acquires it, renews it, and releases it at the end::
+
+            async with mk.lock("invoice:42", wait=5) as held:
+                await save(invoice, token=held.token)
 
         Args:
             ttl: seconds after which the cluster frees the lock if this process dies. Renewal is automatic.
@@ -111,7 +114,7 @@ class Client(ClientBase):
     def queue(
         self, name: str, *, type: Any = Any, visibility: float | None = None, retry: Backoff | None = RETRY
     ) -> Queue[Any]:
-        """Returns the queue with this name.
+        """Returns the queue with this name. It needs no setup, because the cluster creates it on first use.
 
         Args:
             type: the type of its payloads, such as a dataclass or a union of tagged `msgspec.Struct` classes. A send
@@ -240,7 +243,10 @@ def connect(
     ca: str | os.PathLike[str] | None = None,
     middleware: Iterable[Middleware] = (),
 ) -> Client:
-    """Returns a client for use in an `async with`.
+    """Returns a client for a cluster. It connects on its first call, and the end of an `async with` closes it::
+
+        async with mufakat.connect("http://a:8000,http://b:8000") as mk:
+            await mk.queue("mail").send({"to": "arya@example.org"})
 
     Args:
         addresses: node addresses, as a list or comma-separated, such as `http://a:8000,http://b:8000`. Two or three

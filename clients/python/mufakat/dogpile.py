@@ -49,12 +49,12 @@ class MufakatBackend(BytesBackend):
     """The dogpile.cache backend `mufakat`. It remains usable after a fork.
 
     Args:
-        arguments: a mapping with these keys.
-            `addresses`: node addresses, as a list or comma-separated.
-            `token`: the access token, if the cluster requires one.
-            `ttl`: seconds until the cluster drops a value. It should exceed the region's `expiration_time`.
-            `lock_ttl`: seconds until another process takes over if the computing process dies (default 30).
-            `timeout`: seconds that an explicit write or deletion may take (default 10).
+        arguments: a mapping with the following keys. Only the first is required.
+        arguments["addresses"]: node addresses, as a list or comma-separated.
+        arguments["token"]: the access token, if the cluster requires one.
+        arguments["ttl"]: seconds until the cluster drops a value. It should exceed the region's `expiration_time`.
+        arguments["lock_ttl"]: seconds until another process takes over if the computing process dies (default 30).
+        arguments["timeout"]: seconds that an explicit write or deletion may take (default 10).
     """
 
     def __init__(self, arguments: Mapping[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""The exceptions of this library, and how to react to them::
+"""The library has these exceptions. Each line gives the cause, and how to react::
 
     MufakatError
     ├── LockTimeout        the lock was not free in time: continue without it, or wait longer
@@ -68,6 +68,7 @@ class Fenced(MufakatError):
 
     @property
     def highest_token(self) -> int:
+        """The highest token among the current holders of the lock."""
         return int(self.facts.get("highest_token", 0))
 
 

@@ -13,7 +13,7 @@ HOLD_SECONDS_MAX = 366 * 86_400.0
 
 
 class Hold(Exception):
-    """A worker function raises this if another service tells it to slow down::
+    """A job raises this to pause its message group or queue, for example if another service is overloaded::
 
         raise mufakat.Hold(30, "group")
 

@@ -1,11 +1,7 @@
 """Distributed locks with automatic renewal.
 
-The client renews a held lock after each third of its TTL. The lock is *lost* if it is not renewed in time, if another
-client releases it by force, or if the cluster is restored without it. The `async with` block of a lost lock is
-cancelled. If renewals fail, this happens slightly before the TTL ends, so that the block stops before another owner
-can get the lock.
-
-Each asyncio task is a separate owner, so two tasks of one process exclude each other.
+`Lock` describes when a lock is *lost*. If renewals fail, its block is cancelled slightly before the TTL ends, so that
+the block stops before another owner can get the lock.
 
 A lock can have a *period*, a label such as `2026-12-20`, for work that must run only once. When that work has
 finished, the period is marked as *done*, and later attempts to lock it raise `AlreadyDone`.
@@ -317,7 +313,13 @@ class Held(Holder):
 class Lock:
     """A lock for use in an `async with`. Many tasks can use the same object concurrently.
 
-    `Client.lock` creates it for one key, and `Client.locks` for several keys that are acquired atomically.
+    `Client.lock` creates it for one key, and `Client.locks` for several keys that are acquired atomically. The
+    `async with` gives a `Held`, and raises the errors of `Lock.acquire`. Each asyncio task is a separate owner, so
+    two tasks of one process exclude each other.
+
+    The client renews a held lock after each third of its TTL. The lock is *lost* if it is not renewed in time, if
+    another client releases it by force, or if the cluster is restored without it. The block is then cancelled, and
+    `LockLost` is raised.
     """
 
     def __init__(
@@ -359,7 +361,6 @@ class Lock:
             AlreadyDone: the work of this period is already done.
             Deadlock: waiting would cause a deadlock.
             Unavailable: no node could serve the request, or `ttl` is too short for the network latency.
-            MufakatError: see `errors`.
         """
         return await self._acquire_as(asyncio.current_task())
 
@@ -402,14 +403,24 @@ class Lock:
         return watch_holders(self._client, self.key)
 
     def separate(self) -> Lock:
-        """Returns a copy of this lock for one request. Its holds belong to no task or thread, so one of those can
-        hold the lock for several requests. Their deadlocks are not detected."""
+        """Returns a copy of this lock whose holder is not tied to a task or thread.
+
+        Use one copy for each request of a web server if one task or thread holds the lock for several requests, or
+        if one thread enters the block and another exits it. The cluster detects no deadlocks of such a copy.
+        """
         lock = self._copy()
         lock._is_separate = True
         return lock
 
     def lead(self) -> Leadership:
-        """Returns a context manager for leader election. It waits for the lock without a time limit."""
+        """Returns a context manager for leader election. It waits for the lock without a time limit::
+
+            async with mk.lock("scheduler").lead():
+                await run_scheduler()
+
+        Raises:
+            ValueError: the lock has `slots`.
+        """
         return Leadership(self.for_leading())
 
     def for_leading(self) -> Lock:
@@ -478,7 +489,6 @@ class Lock:
         Raises:
             LockTimeout: the lock was not free in time.
             AlreadyDone: the work of this period is already done.
-            MufakatError: see `errors`.
         """
         answer, asked_s = await wait_for_lock(partial(self._request, owner), until_s, self.key)
         if answer["ok"] and now_s() - asked_s <= self._ttl * RENEWED_SHARE:

@@ -15,7 +15,7 @@ from .queue_admin import subject_of
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """The status of a move: a job in the cluster that transfers messages between queues.
+    """The status of a transfer of messages between queues. `Queue.move` starts one, and `Queue.moves` lists them.
 
     Attributes:
         to: the target queue. None means that each message returns to the queue in which it became a dead letter.

@@ -54,7 +54,7 @@ class Snooze(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How a job has ended.
+    """How a job has ended. A `Middleware` reads it from `Message.outcome`.
 
     Attributes:
         kind: `succeeded`, `failed`, `rejected`, `snoozed` or `held`. Otherwise `interrupted` by a drain, `stopped` by
@@ -62,7 +62,7 @@ class Outcome:
         error: the exception that has ended the job, including a `Reject`, `Snooze` or `Hold`.
         reason: the text that is stored with the message.
         seconds: the delay that the job has asked for, or 0.
-        hold: `group` or `queue`, if these wait during that delay.
+        hold: `group` or `queue` if a `Hold` pauses it during that delay, and otherwise None.
     """
 
     kind: Kind

@@ -53,9 +53,12 @@ class DeadLetter:
 
 @dataclass(frozen=True, slots=True)
 class GroupLimits:
-    """The exception or the hold of one message group. A limit of None follows the setting of the queue.
+    """The own limits and the hold of one message group, as `Queue.exceptions` returns them.
+
+    A limit of None follows the setting of the queue.
 
     Attributes:
+        concurrency, per_second, burst, paused: see `Queue.configure_group`.
         held_for: the remaining seconds of a hold, or None.
     """
 
@@ -96,7 +99,7 @@ def subject_of(queue: str, group: str | None) -> dict[str, Any]:
 
 
 class DeadLetters:
-    """The dead letters of one queue."""
+    """The dead letters of one queue: the messages that were rejected or failed too often. `Queue.dead` has it."""
 
     def __init__(self, client: ClientBase, queue: str) -> None:
         self._client = client
@@ -151,7 +154,9 @@ class Administering:
     client: ClientBase
 
     async def configure(self, **settings: Any) -> None:
-        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`.
+        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`::
+
+            await queue.configure(visibility=60, max_deliveries=5)
 
         None changes nothing. The text `"default"` unsets `max_bytes`, `retry_delay`, `retry_delay_max` or a
         dead-letter limit. The dead-letter limits are `max_dead`, `max_dead_bytes` and `dead_ttl`. They are unset by
@@ -183,10 +188,18 @@ class Administering:
         burst: int | None = None,
         paused: bool | None = None,
     ) -> None:
-        """Sets an *exception*: limits for one message group, instead of the queue's `group_` settings.
+        """Gives one message group its own limits, which replace the queue's `group_` settings.
 
-        None changes nothing, and a `concurrency` or `per_second` of 0 means no limit. `paused=False` also ends a
-        hold of the group. Raises the same errors as `configure`.
+        Such limits are called an *exception*. An argument that is None changes nothing.
+
+        Args:
+            concurrency: the maximum number of the group's messages in flight, or 0 for no limit.
+            per_second: the maximum rate of its deliveries, or 0 for no limit.
+            burst: the number of deliveries that the rate allows at once, after an idle time.
+            paused: True stops its deliveries. False resumes them, and also ends a `Hold`.
+
+        Raises:
+            Refused: a limit is invalid.
         """
         given = {"concurrency": concurrency, "per_second": per_second, "burst": burst, "paused": paused}
         if not (settings := {name: value for name, value in given.items() if value is not None}):
@@ -196,11 +209,11 @@ class Administering:
         await self.configure(group=group_of(group), **settings)
 
     async def reset_group(self, group: str) -> None:
-        """Removes the exception and the hold of a message group. Raises the same errors as `configure`."""
+        """Removes the limits of `Queue.configure_group` and any `Hold` from a message group."""
         await self.configure(group=group_of(group), reset=True)
 
     async def exceptions(self) -> list[GroupLimits]:
-        """Returns the message groups that have an exception or a hold, sorted by name."""
+        """Returns the message groups that have their own limits or a `Hold`, sorted by name."""
         found: list[GroupLimits] = []
         body: dict[str, Any] = {"queue": self.name, "limit": EXCEPTIONS_PAGE_MAX}
         while True:
@@ -223,7 +236,8 @@ class Administering:
         Args:
             state: `ready`, `delayed`, `dead` or `in_flight`. By default, all except `in_flight`.
             group: remove only the messages of this message group.
-            as_of: the `mark` of earlier `stats`. Messages that have entered the queue or their state since then stay.
+            as_of: the field `mark` of an earlier result of `stats`. It protects messages that you have not seen:
+                those that have entered the queue or their state since then stay.
             progress: called repeatedly during a large purge, with the number removed so far and the total.
 
         Raises:
@@ -235,6 +249,9 @@ class Administering:
 
     async def delete(self, *, force: bool = False, as_of: str | None = None, progress: Progress | None = None) -> int:
         """Like `purge`, but also deletes the queue. Logs a warning if a schedule will recreate it.
+
+        Args:
+            force: delete the queue even if consumers are working on its messages.
 
         Raises:
             Refused: messages are in flight, and `force` is false; or a message has arrived since `as_of`.

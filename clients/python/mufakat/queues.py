@@ -165,7 +165,7 @@ class Receiving(Generic[Carried]):
         concurrency: int = 8,
         timeout: float | None = None,
     ) -> Any:
-        """Registers a function as a worker::
+        """Registers a function as a worker. `Client.run` then calls it with the payload of each message::
 
             @queue.worker(retry=Backoff(max_attempts=5))
             async def send(mail: Mail) -> None: ...
@@ -206,6 +206,8 @@ class Receiving(Generic[Carried]):
 class Queues(Receiving[Carried]):
     """A set of queues to receive from. Use `Client.queues` to create it.
 
+    It has the methods `Queue.consume`, `Queue.take`, `Queue.take_many`, `Queue.ack_many` and `Queue.worker`.
+
     One `concurrency` covers all queues of the set. `Message.queue` names the queue of a message, and a worker
     function reads it as `current_message().queue`.
     """
@@ -217,7 +219,7 @@ class Queue(Receiving[Carried], Administering, Scheduling[Carried], Moving):
     Attributes:
         name: the name of the queue.
         client: the client that sends its requests.
-        dead: the dead letters, which are messages that were rejected or failed too often.
+        dead: the `DeadLetters`, which are messages that were rejected or failed too often.
     """
 
     def __init__(
@@ -341,7 +343,7 @@ class Queue(Receiving[Carried], Administering, Scheduling[Carried], Moving):
         Returns:
             The result for each id: `cancelled`, `in_flight` (a consumer has the message; at its next extension,
                 `Message.lost` becomes true and an async handler is stopped) or `not_found` (the message is already
-                done, is a dead letter, or is in another queue). While a node runs 0.4.0, the queue is not checked.
+                done, is a dead letter, or is in another queue).
         """
         states: dict[str, str] = {}
         asked = [*dict.fromkeys(text(each, "ids") for each in ids)]

@@ -21,7 +21,7 @@ ScheduleDedup = Literal["until_done", "until_started"]
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """The definition and status of a recurring message.
+    """The definition and status of a recurring message, as `Queue.schedules` returns it.
 
     Attributes:
         cron: the cron expression, in the time zone `zone`. None if the schedule uses the interval `every`.

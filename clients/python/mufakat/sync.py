@@ -205,7 +205,7 @@ class Client:
         wait: float = 0.0,
         key: str | None = None,
     ) -> dict[str, Any]:
-        """Calls any operation of the API reference, with the usual retries."""
+        """Calls any operation of the HTTP API by its name, with the usual retries."""
         return self._portal.run(self._client.ask(operation, body, changes=changes, wait=wait, key=key))
 
     def begin(self, work: Callable[[mufakat.Client], Coroutine[Any, Any, Value]]) -> Future[Value]:

@@ -1,4 +1,4 @@
-"""Starts a real cluster for the tests of an application, and lets the tests make its nodes fail::
+"""`cluster` starts real nodes for the tests of an application, and lets the tests make them fail::
 
     @pytest.fixture
     def cluster():
@@ -10,8 +10,7 @@ With `async with`, the methods are coroutines that do not block the event loop. 
 
 `simulated_cluster` runs on virtual time, so hours pass in a moment. Use it to test delays and schedules.
 
-No node outlives the test process, even if that process is killed. In that case a helper process (`_guard.py`) kills
-the process group of the nodes.
+No node outlives the test process, even if that process is killed. In that case a helper process kills the nodes.
 """
 
 from __future__ import annotations
@@ -309,7 +308,7 @@ class Cluster:
 
 
 class AsyncCluster:
-    """The asyncio version of `Cluster`."""
+    """What `async with cluster()` gives. It has the attributes of `Cluster`, and its methods as coroutines."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.nodes: tuple[str, ...] = cluster.nodes
@@ -357,13 +356,16 @@ def cluster(nodes: Literal[1, 3] = 3) -> Cluster:
 
 
 class SimulatedCluster(Protocol):
-    """Nodes that run in this process on virtual time. `simulated_cluster` returns one."""
+    """Nodes that run in this process on virtual time. `simulated_cluster` returns one.
 
-    #: The names of the nodes: `node1`, `node2` and so on.
+    Attributes:
+        nodes: the names of the nodes: `node1`, `node2` and so on.
+        datetime: a subclass of `datetime.datetime`. Its `now()` returns the virtual time.
+        world: injects faults into disks, clocks and single links. See `services/simulation/world.py`.
+    """
+
     nodes: tuple[str, ...]
-    #: A subclass of `datetime.datetime`. Its `now()` returns the virtual time.
     datetime: Any
-    #: Injects faults into disks, clocks and single links. See `services/simulation/world.py`.
     world: Any
 
     @property
@@ -372,6 +374,9 @@ class SimulatedCluster(Protocol):
 
     def run(self, work: Coroutine[Any, Any, Found], *, within: float = ...) -> Found:
         """Runs a coroutine, like `asyncio.run`. Tasks that it leaves behind continue in the next `run`.
+
+        Args:
+            within: the limit in virtual seconds. The default is two days.
 
         Raises:
             ClusterFailed: `work` has not finished after `within` virtual seconds. The message shows where it waits.

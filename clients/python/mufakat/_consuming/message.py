@@ -49,7 +49,7 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """A message that has not been sent yet. `Queue.draft` creates one."""
+    """A message that has not been sent yet. `Queue.draft` creates one for `Client.send_all` or `Message.ack`."""
 
     body: Mapping[str, Any]
 
@@ -108,8 +108,9 @@ class Message(Generic[Payload]):
         delivery: the number of deliveries, including this one.
         queue: the name of its queue.
         headers: the headers that were sent with the payload.
-        group: its message group, or None. Like `sent_at`, it is None while a node of the cluster runs 0.4.0.
-        outcome: how its job has ended, for a middleware. None until then. Its `error` is removed afterwards.
+        group: its message group, or None.
+        is_suspect: True if earlier deliveries ended without a response, so the message may crash its consumers.
+        outcome: the `Outcome` of its job, or None until the job ends. Only a middleware sees the outcome's `error`.
     """
 
     def __init__(self, consumer: Receiver, told: Mapping[str, Any], payload: Payload) -> None:
@@ -163,7 +164,7 @@ class Message(Generic[Payload]):
 
     @property
     def has_ended(self) -> bool:
-        """True once the program has settled the message by ack, nack or reject."""
+        """True once the program has acknowledged, requeued or rejected the message."""
         return self._has_ended
 
     @property
@@ -183,7 +184,7 @@ class Message(Generic[Payload]):
         return None if self._sent_s is None else datetime.fromtimestamp(self._sent_s, UTC)
 
     async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
-        """Acknowledges the message. Returns False if it is `lost`, or was already requeued for redelivery.
+        """Acknowledges the message, so that the queue deletes it. Returns False if it is `lost` or was requeued.
 
         Args:
             then: follow-up messages. They are sent atomically with the acknowledgement.
@@ -198,7 +199,7 @@ class Message(Generic[Payload]):
         return await self._end("queue.ack", {"then": drafts} if drafts else {})
 
     async def nack(self, delay: float | None = None, *, reason: str | None = None, hold: Scope | None = None) -> bool:
-        """Requeues the message for redelivery after `delay` seconds.
+        """Reports a failed attempt, and requeues the message for redelivery after `delay` seconds.
 
         Args:
             delay: by default, the queue's backoff. With 0, the message waits only if the queue has a `retry_delay`.

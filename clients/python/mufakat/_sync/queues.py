@@ -75,7 +75,7 @@ class Message(Generic[Payload]):
         return self._portal.run(self._message.nack(delay, reason=reason, hold=hold))
 
     def give_back(self, delay: float = 0.0) -> bool:
-        """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
+        """Requeues an unprocessed message after `delay` seconds. This delivery does not count as an attempt."""
         return self._portal.run(self._message.give_back(delay))
 
     def reject(self, *, reason: str | None = None) -> bool:
@@ -316,11 +316,11 @@ class Queue(Receiving[Carried]):
         )
 
     def reset_group(self, group: str) -> None:
-        """Removes the exception and the hold of a message group."""
+        """Removes the limits of `configure_group` and any hold from a message group."""
         self._portal.run(self._queue.reset_group(group))
 
     def exceptions(self) -> list[GroupLimits]:
-        """Returns the message groups that have an exception or a hold, sorted by name."""
+        """Returns the message groups that have their own limits or a hold, sorted by name."""
         return self._portal.run(self._queue.exceptions())
 
     def purge(
