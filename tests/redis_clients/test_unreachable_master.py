@@ -4,25 +4,22 @@ The other nodes still reach that node, so all Sentinels keep naming it.
 """
 
 import asyncio
-import re
 import socket
 import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
-from pathlib import Path
 
 import pytest
 from redis import Redis
 
 from bench.node import wait_all_ready
 from tests.chaos.clients.campaign import BEGIN_SECONDS_MAX, wait_for_answers
-from tests.chaos.clients.programs import documented_file
 from tests.chaos.clients.proxies import proxy_of
 from tests.chaos.clients.redis_clients import clients_of
 from tests.cluster.tools import NODES, free_node_port, free_port, start_node, wait_until
-from tests.languages import make_program
 from tests.packet_loss import accept_packets, bytes_on_the_way, drop_packets, needs_linux
+from tests.redis_clients.django_site import make_site
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, needs_linux]
 
@@ -156,9 +153,7 @@ def fewest_answers(clients, since_s):
 def test_django_and_celery_continue_on_a_node_that_they_reach(routes, tmp_path):
     """The program polls its results, because `get` would wait on its old subscription."""
     ports = [str(each.port) for each in routes]
-    program = make_program(Path(__file__).with_name("documented") / "django/python", tmp_path / "program")
-    settings = re.sub(r"\b638([012])\b", lambda found: ports[int(found[1])], documented_file("settings.py"))
-    (program.folder / "settings.py").write_text(settings)
+    program = make_site(tmp_path / "program", "sentinel", [each.port for each in routes])
     master = routes[ports.index(str(Redis(port=routes[0].target).sentinel_master("mufakat")["port"]))]
 
     read = program.work(ports, lambda: master.apply(drop_packets), {"POLL_RESULTS": "1"})
