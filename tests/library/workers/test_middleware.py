@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import wraps
+from pathlib import Path
 
 import prometheus_client
 import pytest
@@ -24,7 +25,7 @@ from tests.library.queue_tools import has_stats, simulated
 from tests.library.scripted import concurrently
 from tests.library.senders import SyncSender, both_clients
 
-OPENTELEMETRY, SENTRY, PROMETHEUS = code_blocks("guides/tracing.md", "python")
+OPENTELEMETRY, SHOP, SENTRY, PROMETHEUS = code_blocks("guides/tracing.md", "python")
 ONCE = mufakat.Backoff(max_attempts=1)
 #: What a job raises, by its payload.
 ERRORS = {
@@ -321,6 +322,23 @@ async def test_tracing_works_without_an_sdk(node, key, caplog):
         await eventually(lambda: has_stats(mk.queue(key), acknowledged_total=1))
 
     assert [] == caplog.messages
+
+
+@pytest.mark.long
+def test_the_typed_worker_of_the_guide_continues_the_trace_of_its_sender(node, tmp_path):
+    (tmp_path / "shop.py").write_text(SHOP.replace("http://localhost:8001", node))
+    (session,) = code_blocks("guides/tracing.md", "console")
+    shown = [line for line in session.splitlines(keepends=True) if not line.startswith("$ ")]
+    command = [sys.executable, "-u", Path(sys.executable).with_name("mufakat"), "worker", "shop:mk"]
+
+    sent = subprocess.check_output([sys.executable, "shop.py"], cwd=tmp_path, text=True, timeout=60)
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as worker:
+        try:
+            printed = [worker.stdout.readline() for _ in shown[1:]]
+        finally:
+            worker.kill()
+
+    assert "".join(shown).replace(shown[0].split()[-1], sent.split()[-1]) == "".join([sent, *printed])
 
 
 async def test_the_prometheus_recipe_measures_each_outcome(node, key):
