@@ -510,7 +510,7 @@ CACHE = Board(
         (
             Panel(
                 "Lines by state",
-                "Copies that the nodes have: modified, exclusive, shared, invalid.",
+                "MESI states at the nodes. A node answers reads by itself unless the line is invalid.",
                 {"{{state}}": "sum by (state) (cache_lines{@})"},
                 "short",
                 "stack",

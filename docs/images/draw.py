@@ -81,9 +81,7 @@ SEQUENCES = {
         (
             Arrow(0, 1, "lock.status"),
             Arrow(1, 2, "how far is the log?"),
-            Arrow(2, 3, "do you still follow me?"),
-            Arrow(3, 2, "yes"),
-            Do((2,), "a majority follows"),
+            Do((2,), "two of three follow me"),
             Arrow(2, 1, "up to 17"),
             Do((1,), "has carried out 17"),
             Arrow(1, 0, "who holds the lock"),

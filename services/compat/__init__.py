@@ -1,7 +1,7 @@
 """Compatibility with the old release `fc3f489`, which wrote version 0 of the log.
 
-A group at version 0 still serves all queries, so its state machines are subclasses of the current ones. They override
-the rules that have changed. Three things keep a change of the current code from changing version 0 unnoticed:
+Its state machines only replay stored data. They are subclasses of the current ones, and override the rules that have
+changed. Three things keep a change of the current code from changing version 0 unnoticed:
 
 - The code in this package defines its own limits and defaults, even if the current rules have the same values.
 - The upgrade moves only the attributes that a `Conversion` names.

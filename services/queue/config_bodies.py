@@ -79,7 +79,7 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
     ] = None
     group_concurrency: Annotated[
         Concurrency | None,
-        Meta(description="most messages of a message group that are in flight or wait for a retry; 0: no limit"),
+        Meta(description="messages of a group in flight; with 1, also one that waits for a retry; 0: no limit"),
     ] = None
     group_per_second: Annotated[PerSecond | None, Meta(description="`per_second` of each message group")] = None
     group_burst: Annotated[Burst | None, Meta(description="`burst` of each message group")] = None

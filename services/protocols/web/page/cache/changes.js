@@ -40,7 +40,7 @@ export function Edit({ scope, name, line, secondsLeft }) {
       requests: [{ operation: line.ok ? "cache.edit" : "cache.put", body: { key: name, if_version: version, ...edited } }],
       refusals: { version_mismatch: (now) => `${changedTo(now)} Nothing was written. Cancel to see it.` },
       run: async (send) => (Object.keys(edited).length
-        ? `Written as version ${(await send()).version}. Every older copy is invalid.` : "Nothing was edited, so nothing was written."),
+        ? `Written as version ${(await send()).version}. No node serves the old value.` : "Nothing was edited, so nothing was written."),
     };
   };
   return html`<${Action} id="edit-key" name="Edit" scope=${scope} form=${form} plan=${plan} />`;

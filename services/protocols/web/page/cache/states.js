@@ -1,12 +1,12 @@
-// Shows and explains the MESI state of a node's copy of a value.
+// Shows and explains the MESI state of a value at a node.
 
 import { html, useEffect, useRef, useState } from "../../vendor/htm-preact/standalone.module.js";
 
 export const STATES = {
-  M: "modified: the only copy, which this node wrote",
-  E: "exclusive: the only copy, which this node read",
-  S: "shared: other nodes may have copies too",
-  I: "invalid: no copy, so a read goes through the log",
+  M: "modified: this node wrote it, and alone answers reads without asking",
+  E: "exclusive: this node read it, and alone answers reads without asking",
+  S: "shared: several nodes may answer reads without asking",
+  I: "invalid: a read at this node goes through the log",
 };
 /** The directory lists a holder until the next write, even if the node is down. */
 const GONE = "the node is unreachable, but still listed as a holder";
@@ -24,10 +24,10 @@ export function StatesLegend({ nodes }) {
 export function Sharers({ sharers }) {
   if (!sharers?.length) return null;
   return html`<p role="note"><strong>${sharers.join(", ")} ${sharers.length === 1 ? "shares" : "share"} every line:</strong> a
-    node with many reads gets a copy right after each write, unless the writer keeps none.</p>`;
+    node with many reads may answer them again right after each write.</p>`;
 }
 
-/** Shows the state of a copy at `node`, and highlights it briefly when it changes. */
+/** Shows the state of a line at `node`, and highlights it briefly when it changes. */
 export function State({ state, node }) {
   const before = useRef(state);
   const [isNew, setNew] = useState(false);

@@ -49,7 +49,7 @@ function reading(key, node) {
     refusals: { not_found: `${node}: there is no such key.` },
     run: async (send) => {
       const { hit, source, state } = await send();
-      return hit ? `${node} read it from ${source === "local" ? "memory" : "the log"}. Its copy is in state ${
+      return hit ? `${node} read it from ${source === "local" ? "memory" : "the log"}. There, the line is in state ${
         state} now (${STATES[state]}).` : `${node}: there is no such key.`;
     },
   };
