@@ -51,11 +51,13 @@ def test_the_help_leads_to_every_target():
 
 
 def test_make_targets_in_the_docs_and_the_workflows_exist():
-    text = "\n".join(path.read_text("utf-8") for path in (*PAGES, *ROOT.glob(".github/workflows/*")))
+    """Only code counts, because a line of prose may begin with "make room"."""
+    code = [each for page in PAGES for each in re.findall(r"(?s)```.*?```|`[^`]+`", page.read_text("utf-8"))]
+    text = "\n".join([*code, *(path.read_text("utf-8") for path in ROOT.glob(".github/workflows/*"))])
 
     named = set(re.findall(r"(?:^ *|[`(\"]|&& |-rfEs )make ([a-z][a-z-]+)", text, re.MULTILINE))
 
-    assert named <= {"help", *HELP, *shown_by("help")}
+    assert {"up", "sim-shell", "soak"} <= named <= {"help", *HELP, *shown_by("help")}
 
 
 def test_dockerignore_includes_all_sources_of_the_server():
