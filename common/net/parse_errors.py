@@ -164,7 +164,8 @@ def _invalid(what: str, path: str, kind: type[msgspec.Struct], noun: str, whole:
     """Explains a validation error. `path` looks like `locks[0].key`, or is empty for the top-level object."""
     subject = f"The {noun} `{_clip(path)}`" if path else f"The {whole}"
     if match := _MISSING.fullmatch(what):
-        return f"The {noun} `{_join(path, match['name'])}` is missing; add it."
+        name = _join(path, match["name"])
+        return f"The {noun} `{name}` is missing; {_advice_if_missing(_type_at(kind, name))}."
     if match := _UNKNOWN.fullmatch(what):
         return _unknown(match["name"], path, kind, noun)
     if match := _WRONG_TYPE.fullmatch(what):
@@ -182,6 +183,12 @@ def _invalid(what: str, path: str, kind: type[msgspec.Struct], noun: str, whole:
     if what.lower().endswith("out of range"):
         return f"{subject} is a number out of range; give a smaller one."
     return f"{subject} is invalid: {what[:200]}."
+
+
+def _advice_if_missing(field: inspect.Type | None) -> str:
+    """A field can have its own advice, as `Meta(extra={"if_missing": ...})`."""
+    extra = field.extra if isinstance(field, inspect.Metadata) else None
+    return str((extra or {}).get("if_missing", "add it"))
 
 
 def _unknown(name: str, path: str, kind: type[msgspec.Struct], noun: str) -> str:

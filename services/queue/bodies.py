@@ -65,7 +65,10 @@ Visibility = Annotated[float, Meta(gt=0, le=VISIBILITY_MS_MAX / 1000)]
 Wait = Annotated[float, Meta(ge=0, le=WAIT_MS_MAX / 1000)]
 Priority = Annotated[int, Meta(ge=0, le=PRIORITY_MAX)]
 MsgId = Annotated[str, Meta(min_length=1, max_length=64)]
-Receipt = Annotated[str, Meta(min_length=1, max_length=64)]
+Receipt = Annotated[
+    str,
+    Meta(min_length=1, max_length=64, extra={"if_missing": "copy it from the response that delivered the message"}),
+]
 MessageGroup = Annotated[Name | None, Meta(description="delivered in order, by default one message at a time")]
 DedupId = Annotated[Name | None, Meta(description="while this id is reserved, duplicates are not enqueued")]
 Dedup = Annotated[

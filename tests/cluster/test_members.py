@@ -80,6 +80,7 @@ def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined,
 
     started = mufakat(home, "start", wiped)
     assert (started.exit_code, f"{wiped} is not ready: its data directory is not" in started.stderr) == (1, True)
+    assert "--allow-unready" in started.stderr
     health = call(port, "/health")[1]
     assert {each["term"] for each in health["groups"].values()} == {0}
 

@@ -69,6 +69,7 @@ def test_second_word_stays_the_command_and_gets_a_warning_if_it_looks_like_a_que
         ("run --prefix a --", "Give the command"),
         ("run --prefix a --queue b -- cat", "--prefix and a name cannot be combined"),
         ("run --prefix a --strict -- cat", "--strict and --prefix cannot be combined"),
+        ("run --follow-queue a -- cat", "Remove --follow-queue"),
         ("receive", "Missing argument 'QUEUE'"),
         ("receive --prefix=", "--prefix is empty"),
         ("receive a --prefix b", "--prefix and a name cannot be combined"),

@@ -103,6 +103,7 @@ async def test_only_an_ack_works_without_a_receipt(served, operation, fields):
     status, refusal = await served.post(operation, {"msg_id": "1", **fields})
 
     assert status == 400 and "`receipt`" in refusal["detail"]
+    assert fields or "copy it from the response" in refusal["detail"]
     (peeked,) = (await served.get("peek", state="in_flight"))[1]["messages"]
     assert peeked["receipt"] == second["receipt"]
     assert await served.ok("ack", {"msg_id": "1", **fields}) == {"ok": True}

@@ -297,7 +297,14 @@ class RunCommand(click.Command):
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
         given = [*args]
-        rest = super().parse_args(context, args)
+        try:
+            rest = super().parse_args(context, args)
+        except click.NoSuchOption as error:
+            if error.option_name == "--follow-queue":
+                raise click.UsageError(
+                    "Remove --follow-queue: following the queue is the default.", context
+                ) from None
+            raise
         options = given[: len(given) - len(context.params.get("words") or ())]
         # In `--prefix -- cat`, the value is missing and `--` has taken its place.
         context.params["has_separator"] = options[-1:] == ["--"] and options[-2:-1] not in (["--prefix"], ["--queue"])

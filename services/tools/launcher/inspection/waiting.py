@@ -223,7 +223,10 @@ def wait_started(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: fl
         if not obstacles:
             unblocked_at = waited
         elif waited - unblocked_at >= BLOCKED_SECONDS_MAX:
-            raise ClusterError("\n".join([*obstacles, "The nodes keep running."]))
+            advice = (
+                "The nodes keep running. If you expect this, as in a script, use `mufakat start --allow-unready`."
+            )
+            raise ClusterError("\n".join([*obstacles, advice]))
         return waiting
 
     _wait(
