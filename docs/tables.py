@@ -36,8 +36,11 @@ from mufakat_server.common.settings.config import SETTINGS, Setting, Settings
 from mufakat_server.services.base.api.answers import NotDone, NotKept
 from mufakat_server.services.base.api.errors import READ, REFUSALS
 from mufakat_server.services.base.api.operation import Kind, Operation, Text, default_role
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.replicated.directory import STATES, TRANSITIONS
 from mufakat_server.services.cache.replicated.directory import Event as OfLine
+from mufakat_server.services.cache.replicated.eviction import adopt_default_policy
+from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS, FixedLimit
 from mufakat_server.services.protocols.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
@@ -220,11 +223,13 @@ class Bound(NamedTuple):
     most: int
 
 
-def of_requests() -> Iterator[str]:
+def of_requests(*, of_operators: bool) -> Iterator[str]:
     """Yields the table of request field limits, one row per range. A range names its operations if another
-    operation has a field of the same name without that range. Operations for operators and tools are omitted, and so
-    are ranges that end only at the largest 64-bit integer."""
-    shown = [each for each in OPERATIONS if each.name not in _OF_TOOLS and not each.name.startswith(_OF_OPERATORS)]
+    operation has a field of the same name without that range. The operations for operators and tools have their own
+    table. Ranges that end only at the largest 64-bit integer are omitted."""
+    shown = [
+        each for each in OPERATIONS if (each.name in _OF_TOOLS or each.name.startswith(_OF_OPERATORS)) == of_operators
+    ]
     found: dict[Bound, list[str]] = {}
     for operation in shown:
         for bound in dict.fromkeys(bounds_of("", type_info(operation.body))):
@@ -236,7 +241,7 @@ def of_requests() -> Iterator[str]:
         most = _shown(bound.most, _SPANS) if bound.of == "seconds" else next(_sized(bound.field, bound.most))
         of = "" if bound.of in ("number", "seconds") else f" {bound.of}"
         is_ambiguous = any(bound.field in fields for name, fields in fields_of.items() if name not in names)
-        where = f" of {_listed(names)}" if is_ambiguous else ""
+        where = f" of {_listed(names)}" if is_ambiguous or of_operators else ""
         rows.setdefault(f"{bound.least}–{most}{of}", []).append(f"`{bound.field}`{where}")
     yield "| field | range |"
     yield "|---|---|"
@@ -284,8 +289,9 @@ def of_groups() -> Iterator[str]:
     """Yields the table of replicated limits. `GET /admin/limits` reports their allowed ranges."""
     found: dict[str, list[str]] = {}
     for group, service in SERVICES.items():
-        for limit in service.replicated().limits.declared.values():
-            (default,) = _sized(limit.name, limit.default)
+        limits = service.replicated().limits
+        for limit in limits.declared.values():
+            (default,) = _sized(limit.name, limits.value(limit.name, KNOWN))
             found.setdefault(f"`{limit.name}` | {default} | {limit.what}", []).append(group)
     yield "| group and limit | default | meaning |"
     yield "|---|---|---|"
@@ -297,19 +303,23 @@ def _fixed() -> Iterator[tuple[str, FixedLimit, str]]:
     """Yields the group, the declaration and the formatted value of each limit that cannot be set."""
     for group, limits in FIXED_LIMITS.items():
         machine = SERVICES[group].machine()
+        if isinstance(machine, CacheMachine):
+            # A new cache adopts its default policy only when its log version rises.
+            adopt_default_policy(machine.store)
         for limit in limits:
             yield group, limit, next(_sized(limit.name, limit.value(machine, Settings())))
 
 
 def of_fixed(*, rejecting: bool) -> Iterator[str]:
-    """Yields the fixed limits that reject requests, or the others, one list item per group. `GET /admin/limits`
-    describes them."""
+    """Yields the table of the fixed limits that reject requests, or of the others."""
     found: dict[str, list[str]] = {}
     for group, limit, value in _fixed():
         if (limit.when_full == "rejects") == rejecting:
-            found.setdefault(group, []).append(f"`{limit.name}` {value}")
-    for group, limits in found.items():
-        yield from textwrap.wrap(f"- {group}: {', '.join(limits)}", _LINE_WIDTH, subsequent_indent="  ")
+            found.setdefault(f"`{limit.name}` | {value} | {limit.what}", []).append(group)
+    yield "| group and limit | value | meaning |"
+    yield "|---|---|---|"
+    for row, groups in sorted(found.items(), key=lambda each: len(each[1])):
+        yield f"| {'each' if len(groups) == len(SERVICES) else ', '.join(groups)} {row} |"
 
 
 #: The sections of the settings page, by their first setting.
@@ -385,7 +395,8 @@ _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     "redis commands": redis_commands,
     "operations for tools": of_tools,
     "local operations": node_local,
-    "bounds of requests": of_requests,
+    "bounds of requests": lambda: of_requests(of_operators=False),
+    "bounds of requests of operators": lambda: of_requests(of_operators=True),
     "limits of groups": of_groups,
     "fixed limits": lambda: of_fixed(rejecting=True),
     "limits of bookkeeping": lambda: of_fixed(rejecting=False),

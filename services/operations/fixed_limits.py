@@ -180,7 +180,7 @@ _CACHE = (
     ),
     FixedLimit(
         "commit_senders_max", sender_results.SENDERS_MAX, "evicts",
-        "Senders of Redis writes whose last result is stored for a retry, during an upgrade from log version 8.",
+        "Senders of Redis writes whose last result is stored for a retry. Only data of log version 8 has them.",
     ),
     FixedLimit(
         "node_waiting_max", filling.WAITING_MAX, "rejects",

@@ -21,7 +21,8 @@ LIMITS = (
         1_000_000,
         1,
         100_000_000,
-        "Cache lines. Adding more evicts the least recently used line that the policy allows.",
+        "Cache lines, which are keys with their values. Adding more evicts the least recently used line that the "
+        "policy allows. If there is none, the write is rejected.",
         "evicts",
     ),
     Limit(

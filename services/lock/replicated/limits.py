@@ -39,8 +39,8 @@ LIMITS = (
     ),
     Limit(
         "bytes_max", 512 << 20, 1 << 20, 1 << 40,
-        "Bytes of all lock state: the names, plus 512 per hold, 640 per waiter, 240 per request and 320 per "
-        "done period.",
+        "Bytes of all lock state: the names and values, plus 512 per hold, 640 per waiter, 240 per request and 320 "
+        "per done period.",
     ),
 )  # fmt: skip
 #: Maximum number of locks that one request can acquire together.

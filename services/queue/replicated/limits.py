@@ -57,13 +57,13 @@ LIMITS = (
     Limit(
         "bytes_max", 1 << 30, 1 << 20, 1 << 40,
         "Bytes of all messages. If set, it is also the default of `disk_bytes_max` and `memory_bytes_max`. "
-        "Otherwise it follows `disk_bytes_max`, once all nodes support that limit.",
+        "Otherwise it follows `disk_bytes_max`.",
         successor="disk_bytes_max",
     ),
     Limit(
         "dead_bytes_max", 128 << 20, 0, 1 << 40,
         "Bytes of all dead letters. If you set it, the queue whose dead letters take the most bytes drops its oldest "
-        "above this limit. Otherwise it follows `disk_bytes_max` and drops nothing, once all nodes support that.",
+        "above this limit. Otherwise it follows `disk_bytes_max` and drops nothing (from log version 19 on).",
         "forgets", successor="disk_bytes_max", retired_since=DEAD_KEPT_SINCE,
     ),
     Limit(
