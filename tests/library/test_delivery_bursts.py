@@ -1,13 +1,15 @@
-"""Tests that simultaneous deliveries of more than a stream's send buffer do not disconnect a client that reads.
+"""Tests that simultaneous responses of more than a stream's send buffer do not disconnect a client that reads.
 
 The cluster is simulated, so a sleep only advances the virtual time.
 """
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any
 
+import aiohttp
 import pytest
 
 import mufakat
@@ -15,6 +17,7 @@ from mufakat.testing import simulated_cluster
 from mufakat_server.services.protocols.http.stream import outbox, stream
 
 QUEUES, MESSAGES, BATCH = 6, 8, 4
+BURST, TEXT = 40, "x" * 10_000
 
 
 async def subscribe(queue: mufakat.Queue) -> AsyncIterator[mufakat.Message[Any]]:
@@ -29,14 +32,18 @@ async def take(queue: mufakat.Queue) -> AsyncIterator[mufakat.Message[Any]]:
             yield message
 
 
-@pytest.mark.parametrize("receive", [subscribe, take])
-def test_a_burst_arrives_in_order_and_uses_no_attempts(receive: Callable[..., Any], monkeypatch):
-    # Two batches fill the buffer.
+@pytest.fixture
+def overflows(monkeypatch) -> list[stream.Stream]:
+    """Shrinks the send buffer to ten messages. Returns the streams that the nodes disconnect."""
     monkeypatch.setattr(outbox, "UNREAD_BYTES_MAX", 100_000)
     monkeypatch.setattr(outbox, "HIGH_WATER_BYTES", 1_000)
-    overflows, on_overflow = [], stream.Stream._on_overflow
-    monkeypatch.setattr(stream.Stream, "_on_overflow", lambda self: (overflows.append(self), on_overflow(self)))
+    ended, on_overflow = [], stream.Stream._on_overflow
+    monkeypatch.setattr(stream.Stream, "_on_overflow", lambda self: (ended.append(self), on_overflow(self)))
+    return ended
 
+
+@pytest.mark.parametrize("receive", [subscribe, take])
+def test_a_burst_arrives_in_order_and_uses_no_attempts(receive: Callable[..., Any], overflows):
     async def drain(queue: mufakat.Queue) -> list[tuple[int, int]]:
         seen = []
         async with aclosing(receive(queue)) as messages:
@@ -59,6 +66,120 @@ def test_a_burst_arrives_in_order_and_uses_no_attempts(receive: Callable[..., An
 
     assert not overflows
     assert seen == [[(number, 1) for number in range(MESSAGES)]] * QUEUES
+
+
+@pytest.mark.parametrize(
+    ("operation", "body", "key", "different"),
+    [
+        ("queue.pop", {"queue": "q"}, None, BURST),
+        ("queue.pop", {"queue": "q", "wait": 5}, "key {}", BURST),
+        ("queue.deq", {"queue": "q"}, "key {}", BURST),
+        ("queue.pop", {"queue": "q"}, "replayed", 1),
+        ("queue.deq", {"queue": "q", "max": 3}, "replayed", 3),
+        ("queue.peek", {"queue": "q", "limit": 2}, None, 2),
+        ("cache.get", {"key": "k"}, None, 1),
+        ("cache.mget", {"keys": ["k"]}, None, 1),
+    ],
+)
+def test_each_request_of_a_burst_gets_its_response(operation, body, key, different, overflows):
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses) as client, aiohttp.ClientSession() as session:
+            await client.queue("q").send_many([f"<{number}>{TEXT}" for number in range(BURST)])
+            await client.cache().put("k", f"<0>{TEXT}")
+            socket = await session.ws_connect(f"{cluster.addresses[0]}/stream")
+            await socket.receive()
+            # The second burst of reads finds a copy at the node.
+            for _ in range(2 if operation.startswith("cache") else 1):
+                options = [{"idempotency_key": key and key.format(number)} for number in range(BURST)]
+                await socket.send_json([[id, operation, body, each] for id, each in enumerate(options, 1)])
+                responses = []
+                while len(responses) < BURST:
+                    responses += await socket.receive_json()
+                assert sorted((id, status) for id, status, _ in responses) == [(id + 1, 200) for id in range(BURST)]
+                assert len({*re.findall(rf"<(\d+)>{TEXT}", str(responses))}) == different
+
+    with simulated_cluster() as cluster:
+        cluster.run(story())
+
+    assert not overflows
+
+
+@pytest.mark.parametrize("ending", ["reads", "disconnects", "never reads"])
+def test_a_burst_of_pops_waits_while_the_client_does_not_read(ending, overflows, monkeypatch):
+    """Otherwise the node would hold all messages in memory, and lose them with the connection."""
+    monkeypatch.setattr(outbox, "RESERVED_BYTES_MAX", 4 << 20)
+
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses) as client, aiohttp.ClientSession() as session:
+            for _ in range(BURST):
+                await client.queue("q").send(TEXT * 20)
+            socket = await session.ws_connect(f"{cluster.addresses[0]}/stream")
+            await socket.receive()
+            transport = socket._response.connection.transport
+            transport.pause_reading()
+            await socket.send_json([[id + 1, "queue.pop", {"queue": "q"}] for id in range(BURST)])
+            await asyncio.sleep(5)
+            ready = (await client.queue("q").stats())["ready"]
+            assert BURST // 2 < ready < BURST
+            if ending != "reads":
+                if ending == "disconnects":
+                    transport.abort()
+                await asyncio.sleep(45)
+                assert (await client.queue("q").stats())["ready"] == ready
+                return
+            transport.resume_reading()
+            responses = []
+            while len(responses) < BURST:
+                responses += await socket.receive_json()
+            assert [body["item"] for _, _, body in responses] == [TEXT * 20] * BURST
+
+    with simulated_cluster() as cluster:
+        cluster.run(story())
+
+    assert len(overflows) == (ending == "never reads")
+
+
+def test_a_slow_client_stays_connected_while_its_buffer_is_full(overflows):
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses) as client, aiohttp.ClientSession() as session:
+            await client.queue("q").send_many([TEXT * 2] * BURST)
+            socket = await session.ws_connect(f"{cluster.addresses[0]}/stream")
+            network, nodes = cluster.world.network, cluster.world.hosts("nodes")
+            for host in set(network.hosts.values()) - set(nodes):
+                network.link(nodes[0], host).bytes_per_s = 10_000
+            await socket.send_json([[id + 1, "queue.pop", {"queue": "q"}] for id in range(BURST)])
+            responses = []
+            while len(responses) <= BURST:
+                responses += await socket.receive_json()
+
+    with simulated_cluster(1) as cluster:
+        cluster.run(story())
+
+    assert not overflows
+
+
+def test_the_library_reads_while_it_cannot_send_a_pong(monkeypatch):
+    """A node with a full buffer does not read, so both would wait for each other."""
+    send_frame, pongs = aiohttp.ClientWebSocketResponse.send_frame, []
+
+    async def send_no_pong(socket: aiohttp.ClientWebSocketResponse, data: bytes, opcode: Any) -> None:
+        if opcode == aiohttp.WSMsgType.PONG:
+            pongs.append(data)
+            await asyncio.Future()
+        await send_frame(socket, data, opcode)
+
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses) as client:
+            await client.queue("q").send(1)
+            async with asyncio.timeout(1):
+                assert await client.queue("empty").take_many(1, wait=0.5) == []
+
+    monkeypatch.setattr(stream, "PING_SECONDS", 0.1)
+    monkeypatch.setattr(aiohttp.ClientWebSocketResponse, "send_frame", send_no_pong)
+    with simulated_cluster(1) as cluster:
+        cluster.run(story())
+
+    assert pongs
 
 
 @pytest.mark.long

@@ -105,9 +105,17 @@ class Call(ABC, Generic[MachineT]):
         return CREDIT_MAX
 
     def has_room(self, size: int) -> bool:
-        """Returns False if `size` more bytes could overflow the connection's send buffer, which would disconnect the
-        client. The result is valid until the next `await`."""
+        """Returns False if `size` more bytes could fill the connection's send buffer, which would delay all requests
+        of the client. The result is valid until the next `await`."""
         return True
+
+    async def reserve_room(self, size: int) -> None:
+        """Waits until the connection can buffer a response of up to `size` bytes. A write calls this first if its
+        response may be large and its effect cannot be undone. It calls `release_room` after its last `await`."""
+        return None
+
+    def release_room(self, size: int) -> None:
+        return None
 
     async def wait_writable(self) -> None:
         """Waits until the connection's send buffer has room. A streaming operation calls this before it takes items,

@@ -10,6 +10,8 @@ necessary. Such a delivery does not count towards `max_deliveries`. The node doe
 - The request has an `Idempotency-Key`. The client's retry then gets the stored response with the message.
 - The command is a `Pop`, which has already deleted the message.
 
+In these two cases the response must be sent whatever its size, so the request first reserves room on its connection.
+
 Payloads that are on disk are read before the command is proposed. If a delivered payload still cannot be read, the
 delivery is undone, and the message is delayed so that it does not block its queue.
 """
@@ -31,6 +33,7 @@ from ..delivery.dequeuing import UNKNOWN_LIST, nothing_for
 from ..delivery.queue_sets import Source
 from ..replica import store_of
 from ..replicated.commands import Dequeue, DequeueFromSet, Nack, Pop, Take, source_of
+from ..replicated.limits import DELIVERY_BYTES_MAX, HEADERS_BYTES_MAX
 from ..replicated.machine import QueueMachine
 from ..replicated.results import DeliveryResult, DequeueResult
 from .connections import ConsumerConnection, connection_of
@@ -164,29 +167,43 @@ async def ask(call: Call[QueueMachine], command: Take, original: Take | None = N
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
     If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
     node, local = call.node(), local_queues(call.context)
-    if local.replica.stored_payload_bytes():
-        await _read_ahead(call, command)
-    if isinstance(command, Pop):
-        with local.loader.delaying_stop():
+    reserved = 0
+    if call.stays_connected and (isinstance(command, Pop) or call.given_key is not None):
+        reserved = _response_bytes_max(call, command)
+        await call.reserve_room(reserved)
+    try:
+        if local.replica.stored_payload_bytes():
+            await _read_ahead(call, command)
+        if isinstance(command, Pop):
+            with local.loader.delaying_stop():
+                result = await call.replicate_at(node, command, original)
+                if type(result.get("item")) is PayloadRef:
+                    await _load_item(local.loader, result)
+            return result
+        if call.given_key is None:
+            call.on_undelivered = local.undelivered.requeue
+        if isinstance(command, DequeueFromSet) and command.key in store_of(node).dispatcher.lists:
+            result = await call.replicate_at(node, replace(command, names=()), original or command)
+            if result.get("reason") == UNKNOWN_LIST:
+                result = await call.replicate_at(node, command, original)
+        else:
             result = await call.replicate_at(node, command, original)
-            if type(result.get("item")) is PayloadRef:
-                await _load_item(local.loader, result)
+        if call.given_key is None:
+            call.undo = partial(local.undelivered.requeue, result)
+        for message in result.get("messages", ()):
+            if type(message["payload"]) is PayloadRef:
+                await _load_messages(call, result)
+                break
         return result
-    if call.given_key is None:
-        call.on_undelivered = local.undelivered.requeue
-    if isinstance(command, DequeueFromSet) and command.key in store_of(node).dispatcher.lists:
-        result = await call.replicate_at(node, replace(command, names=()), original or command)
-        if result.get("reason") == UNKNOWN_LIST:
-            result = await call.replicate_at(node, command, original)
-    else:
-        result = await call.replicate_at(node, command, original)
-    if call.given_key is None:
-        call.undo = partial(local.undelivered.requeue, result)
-    for message in result.get("messages", ()):
-        if type(message["payload"]) is PayloadRef:
-            await _load_messages(call, result)
-            break
-    return result
+    finally:
+        if reserved:
+            call.release_room(reserved)
+
+
+def _response_bytes_max(call: Call[QueueMachine], command: Take) -> int:
+    count = 1 if isinstance(command, Pop) else command.max
+    message_bytes = call.context.settings.value_bytes_max + HEADERS_BYTES_MAX
+    return min(count * message_bytes, DELIVERY_BYTES_MAX + message_bytes) + count * ENVELOPE_BYTES
 
 
 async def _read_ahead(call: Call[QueueMachine], command: Take) -> None:

@@ -90,14 +90,14 @@ async def _receive_without_key(client: Client, protocol: str) -> None:
 
 
 async def _read_nothing(client: Client, protocol: str) -> None:
-    """Asks for more large messages than a node buffers for one client."""
+    """Asks for more large messages than fit into the send buffer, and reads none for two `body_timeout_ms`."""
     for _ in range(4):
         await send(client, protocol, "first", 200 * KIB)
     stream = await client.open_stream()
     stream.transport.pause_reading()
     for _ in range(12):
         stream.ask("queue.deq", {"queue": "first"}, {"idempotency_key": client.name()})
-    await asyncio.sleep(0.1)
+    await asyncio.sleep(45)
     stream.transport.resume_reading()
     await asyncio.sleep(0.1)
     client.errors[STREAM] += ["disconnected"] * stream.is_over

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -140,6 +141,7 @@ class WebSocketLink:
         #: Unsent large requests by id. Other requests pass them, so that a lock is renewed in time.
         self._large: dict[int, bytes] = {}
         self._writing: asyncio.Task[None] | None = None
+        self._ponging: asyncio.Task[None] | None = None
         self._received_s = 0.0
         #: Number of pauses of this process during the current silence.
         self._pauses = 0
@@ -340,13 +342,19 @@ class WebSocketLink:
                     for number, status, body in self._read_frame(message.data):
                         self._answer(number, status, body)
                 elif message.type == PING:
-                    await self._socket.send_frame(message.data, PONG)
+                    # Do not wait here. A node reads no more while many of its responses are unread.
+                    self._ponging = asyncio.create_task(self._pong(message.data), name="mufakat sends a pong")
                 elif message.type != PONG:
                     break
         except errors as error:
             why = f"the connection broke: {error}"
         finally:
             self._end(why)
+
+    async def _pong(self, data: bytes) -> None:
+        # The reader notices a broken connection.
+        with suppress(*self._socket.errors):
+            await self._socket.send_frame(data, PONG)
 
     def _uncount(self, number: int) -> None:
         if self._counted.pop(number, False):
@@ -392,6 +400,8 @@ class WebSocketLink:
         self._closing = asyncio.create_task(self._socket.close(), name=f"mufakat disconnects from {self.address}")
         if self._watch is not None:
             self._watch.cancel()
+        if self._ponging is not None:
+            self._ponging.cancel()
         asked, self._pending = self._pending, {}
         for answer, *_ in asked.values():
             if not answer.done():

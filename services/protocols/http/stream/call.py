@@ -16,7 +16,7 @@ from mufakat_server.services.base.replicated.machine import MachineT
 from mufakat_server.services.base.replicated.replica import Replica
 
 from .frames import StreamRequest
-from .outbox import Credit
+from .outbox import Credit, Outbox
 
 
 class _Stream(Protocol):
@@ -27,12 +27,11 @@ class _Stream(Protocol):
     asked_from: str | None
     authority: str
     kept: Parts
+    outbox: Outbox
 
     def is_disconnected(self) -> bool: ...
     def on_disconnect(self, do: Callable[[], None]) -> None: ...
     def quota_of(self, group: str, operation: str) -> ClientQuota: ...
-    def has_room(self, size: int) -> bool: ...
-    async def wait_writable(self) -> None: ...
     async def wait_response(self) -> None: ...
 
 
@@ -98,10 +97,16 @@ class StreamCall(Call[MachineT]):
         return count
 
     def has_room(self, size: int) -> bool:
-        return self._stream.has_room(size)
+        return self._stream.outbox.has_room(size)
+
+    def reserve_room(self, size: int) -> Coroutine[Any, Any, None]:
+        return self._stream.outbox.reserve(size)
+
+    def release_room(self, size: int) -> None:
+        self._stream.outbox.release(size)
 
     async def wait_writable(self) -> None:
-        await self._stream.wait_writable()
+        await self._stream.outbox.wait_capacity()
 
     async def wait_response(self) -> None:
         await self._stream.wait_response()

@@ -117,7 +117,8 @@ class Intake:
         while transport is not None and not transport.is_closing():
             transport.write(_PONG)
             await asyncio.sleep(PONG_SECONDS)
-            if self._reserved:
+            # It is not the client's fault if the reader is paused, and earlier frames wait.
+            if self._reserved and not self._parsed:
                 seconds += PONG_SECONDS
             if seconds >= settings.body_timeout_ms / 1000:
                 if self._received - checkpoint < settings.body_bytes_per_second_min * seconds:

@@ -1,8 +1,14 @@
 """Buffers the responses for one WebSocket client, and implements credit-based flow control for events.
 
 Responses from the same iteration of the event loop are sent in one frame, or in several frames if they are large.
-Adding a response never blocks. To bound memory, a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered
-for it. If a response cannot be delivered, its optional undo hook runs, for example to release a granted lock.
+If a response cannot be delivered, its optional undo hook runs, for example to release a granted lock.
+
+Adding a response never blocks. Above `UNREAD_BYTES_MAX` the buffer is *full*, and these rules bound its memory:
+
+    a new request         starts only when the buffer has room again
+    a read in progress    its response counts as large, unless it is short, and so may be rejected
+    a write in progress   its response is short, or the write has waited in `reserve`
+    the client            is disconnected if it reads less than `body_bytes_per_second_min`
 """
 
 import asyncio
@@ -12,14 +18,16 @@ from contextlib import closing
 
 from aiohttp import WSMsgType, web
 
+from mufakat_server.common.byte_budget import ByteBudget
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
+from mufakat_server.common.settings.config import Settings
 from mufakat_server.services.base.api.call import CREDIT_MAX
 from mufakat_server.services.base.api.errors import refused
 
 from ..large_responses import LargeResponse
 from .frames import fragment_of, frame_of
 
-#: Maximum size of the buffered responses. The last response may exceed the limit.
+#: The buffer is full while it has more bytes than this.
 UNREAD_BYTES_MAX = 8 * 1024 * 1024
 #: Requests that produce events pause while more than this many bytes are buffered.
 HIGH_WATER_BYTES = 64 * 1024
@@ -27,6 +35,10 @@ HIGH_WATER_BYTES = 64 * 1024
 FRAME_BYTES_MAX = 256 * 1024
 #: Large responses do not count as buffered. While this many bytes of them are unsent, further ones are rejected.
 LARGE_BYTES_MAX = 256 << 20
+#: Maximum total of the reservations. Each is for the worst case, so this allows about 200 pops at once.
+RESERVED_BYTES_MAX = 256 << 20
+#: A client is disconnected at once above this size, which the rules for a full buffer should prevent.
+BUFFERED_BYTES_MAX = 512 << 20
 
 Undo = Callable[[], None]
 
@@ -37,23 +49,26 @@ class Outbox:
     Args:
         socket: a prepared WebSocket.
         is_disconnected: returns whether the client is known to have disconnected.
-        on_overflow: called when the buffer exceeds its limit.
+        on_overflow: called when the client must be disconnected, because it does not read.
     """
 
     __slots__ = (
-        "_answers", "_bytes", "_has_gone", "_is_waking", "_large", "_must_ping", "_on_overflow", "_paused",
-        "_request", "_socket", "_transport", "_writing",
+        "_answers", "_bytes", "_has_gone", "_is_waking", "_large", "_large_bytes", "_must_ping", "_on_overflow",
+        "_paused", "_request", "_reserved", "_room", "_settings", "_socket", "_transport", "_watching", "_writing",
+        "_written", "is_full",
     )  # fmt: skip
 
     def __init__(
         self,
         request: web.Request,
         socket: web.WebSocketResponse,
+        settings: Settings,
         is_disconnected: Callable[[], bool],
         on_overflow: Callable[[], None],
     ) -> None:
         self._request = request
         self._socket = socket
+        self._settings = settings
         self._transport = request.transport
         self._has_gone = is_disconnected
         self._on_overflow = on_overflow
@@ -61,8 +76,16 @@ class Outbox:
         #: ten times as much memory, and most connections are idle.
         self._answers: list[tuple[bytes, Undo | None]] = []
         self._bytes = 0
+        self.is_full = False
+        #: Created when the buffer becomes full, and set when it has room again.
+        self._room: asyncio.Event
+        self._watching: asyncio.TimerHandle | None = None
+        #: The bytes of the responses that the writer has passed to the transport.
+        self._written = 0
+        self._reserved = ByteBudget(RESERVED_BYTES_MAX)
         #: Large responses that the writer has not started, oldest first. Each is a whole frame.
         self._large: list[LargeResponse] = []
+        self._large_bytes = 0
         #: The writer task. It exists only while there is data to write.
         self._writing: asyncio.Task[None] | None = None
         #: The callers of `wait_capacity`, oldest first, or None.
@@ -73,10 +96,10 @@ class Outbox:
 
     def send(self, answer: bytes, undo: Undo | None = None) -> None:
         """Queues a response. It is sent together with the other responses of this loop iteration."""
-        if self._bytes > UNREAD_BYTES_MAX:
-            self._on_overflow()
         self._answers.append((answer, undo))
         self._bytes += len(answer)
+        if self._bytes > UNREAD_BYTES_MAX:
+            self._on_full()
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
 
@@ -90,11 +113,12 @@ class Outbox:
 
     def send_large(self, frame: LargeResponse) -> None:
         """Queues a large response, and closes it later. Raises `ApiError` (429) if too many are unsent."""
-        if sum(map(len, self._large)) >= LARGE_BYTES_MAX:
+        if self._large_bytes >= LARGE_BYTES_MAX:
             frame.close()
             detail = f"This stream has {LARGE_BYTES_MAX} bytes of unsent responses; read them, then try again."
             raise refused("overloaded", detail)
         self._large.append(frame)
+        self._large_bytes += len(frame)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
 
@@ -103,6 +127,56 @@ class Outbox:
         self._must_ping = True
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="ping a stream")
+
+    async def wait_room(self) -> None:
+        """Waits until a full buffer has had room. It may be full again when the caller resumes.
+
+        Raises:
+            ApiError: the client has disconnected. A pop that started now would lose its message.
+        """
+        if self.is_full:
+            await self._room.wait()
+        if self._has_gone():
+            raise refused("cancelled")
+
+    async def reserve(self, size: int) -> None:
+        """Waits until a response of up to `size` bytes may be produced. The caller must then call `release`."""
+        if not self.is_full and self._reserved.try_take(size):
+            return
+        await self._reserved.take(size)
+        try:
+            await self.wait_room()
+        except BaseException:
+            self._reserved.release(size)
+            raise
+
+    def release(self, size: int) -> None:
+        self._reserved.release(size)
+
+    def _on_full(self) -> None:
+        if not self.is_full:
+            self.is_full, self._room = True, asyncio.Event()
+            self._watch()
+        if self._bytes > BUFFERED_BYTES_MAX:
+            self._on_overflow()
+
+    def _on_room(self) -> None:
+        self.is_full = False
+        if self._watching is not None:
+            self._watching.cancel()
+        self._room.set()
+
+    def _watch(self, expected: float | None = None) -> None:
+        """Disconnects the client unless it has read `expected` bytes in total. Repeats while the buffer is full."""
+        if self._transport is None or self._transport.is_closing():
+            return
+        read = self._written - self._transport.get_write_buffer_size()
+        if expected is not None and read < expected:
+            self._on_overflow()
+            return
+        seconds = self._settings.body_timeout_ms / 1000
+        expected = read + seconds * self._settings.body_bytes_per_second_min
+        self._watching = asyncio.get_running_loop().call_later(seconds, self._watch, expected)
 
     def has_room(self, size: int) -> bool:
         """Returns True if `size` more bytes leave an eighth of the buffer for other responses. This is always True
@@ -139,7 +213,9 @@ class Outbox:
     def drop(self) -> None:
         """Discards the unsent responses and runs their undo hooks. Called after the client has disconnected."""
         dropped, self._answers = self._answers, []
-        self._bytes = 0
+        self._bytes = self._large_bytes = 0
+        if self.is_full:
+            self._on_room()
         while self._large:
             self._large.pop().close()
         for _, undo in dropped:
@@ -157,6 +233,7 @@ class Outbox:
                 while waiting > 0 and self._answers:
                     waiting -= await self._write_one()
                 if self._large:
+                    self._large_bytes -= len(self._large[0])
                     await self._write_large(self._large.pop(0))
         except ConnectionError:
             self.drop()
@@ -173,6 +250,7 @@ class Outbox:
                 raise ConnectionResetError("the client disconnected")
             transport.write(fragment_of(data, is_first=not sent, is_last=sent + len(data) == len(frame)))
             sent += len(data)
+            self._written += len(data)
             await self._request.writer.drain()
 
         with closing(frame):
@@ -189,6 +267,7 @@ class Outbox:
             size += len(answer)
         undos = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
+        self._written += size
         is_delivered = False
         # Check before writing. A client that disconnects afterwards may have read the responses: do not undo those.
         was_connected = not undos or not self._has_gone()
@@ -197,6 +276,8 @@ class Outbox:
             is_delivered = was_connected
         finally:
             self._bytes -= size
+            if self.is_full and self._bytes <= UNREAD_BYTES_MAX:
+                self._on_room()
             if self._paused and not self._is_waking:
                 self._wake_paused()
             if not is_delivered:

@@ -49,7 +49,7 @@ class StreamLimits(Struct):
     requests: int
     #: Maximum size of a frame from the client.
     frame_bytes: int
-    #: Maximum size of the responses that the client has not read yet.
+    #: The node starts no further request while the client has more bytes of responses to read.
     unread_bytes: int
     #: The longest wait that the option `timeout_ms` can get.
     timeout_ms: int

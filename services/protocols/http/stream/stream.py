@@ -19,7 +19,7 @@ from time import perf_counter
 from typing import Annotated, Any
 
 from aiohttp import WSCloseCode, WSMsgType, hdrs, web
-from msgspec import DecodeError, Meta, Struct
+from msgspec import DecodeError, Meta, Raw, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.json import encode
@@ -62,6 +62,8 @@ from .waiting import RENEWALS, WaitingRequests, decode_wait
 
 #: Maximum number of requests in progress on one stream. Waiting requests have their own limit.
 REQUESTS_MAX = 10_000
+#: A full send buffer still accepts a read's response up to this size.
+SHORT_RESPONSE_BYTES_MAX = 1_024
 #: How long a stopping node waits for the requests in progress on its streams.
 LEAVE_SECONDS_MAX = 2.0
 
@@ -100,6 +102,10 @@ class CreditBody(CancelBody, forbid_unknown_fields=True):
     count: Annotated[int, Meta(ge=1, le=CREDIT_MAX)]
 
 
+def _is_read(operation: Operation) -> bool:
+    return operation.right == "reader" or operation.at.method == GET
+
+
 class Stream:
     """One client's stream.
 
@@ -129,7 +135,7 @@ class Stream:
         self._is_page = PAGE_SUBPROTOCOL in map(str.strip, offered.split(","))
         self._socket = socket
         self._find = find
-        self._outbox = Outbox(request, socket, self.is_disconnected, self._on_overflow)
+        self.outbox = Outbox(request, socket, context.settings, self.is_disconnected, self._on_overflow)
         self._asker = ClientActivity()
         #: This stream's flow control quotas. Each Raft group has one for renewals (True), and one for other commands.
         self._quotas: dict[tuple[str, bool], ClientQuota] = {}
@@ -166,25 +172,19 @@ class Stream:
             quota = self._quotas[key] = ClientQuota(self.context.sharing, self._asker)
         return quota
 
-    def has_room(self, size: int) -> bool:
-        return self._outbox.has_room(size)
-
-    async def wait_writable(self) -> None:
-        await self._outbox.wait_capacity()
-
     async def wait_response(self) -> None:
         """Pings the client, and waits for any frame. Raises `ApiError` if the node is stopping."""
         if not self._is_leaving:
             if self._responded is None:
                 self._responded = asyncio.Event()
-                self._outbox.ping()
+                self.outbox.ping()
             await self._responded.wait()
         if self._is_leaving:
             raise refused("stopping")
 
     def notify(self, body: Any) -> None:
         """Sends a message that belongs to no request."""
-        self._outbox.send(encode_response(SOCKET_ID, EVENT_STATUS, body))
+        self.outbox.send(encode_response(SOCKET_ID, EVENT_STATUS, body))
 
     async def run(self, greeting: Any) -> None:
         """Serves requests until the client disconnects or `leave` is called."""
@@ -198,7 +198,7 @@ class Stream:
             await self._close(WSCloseCode.GOING_AWAY, b"this node stops; use another")
         except ApiError as error:
             # Stop reading after a protocol error, because later frames could be misinterpreted.
-            self._outbox.send(encode_error(SOCKET_ID, error))
+            self.outbox.send(encode_error(SOCKET_ID, error))
             await self._close(WSCloseCode.POLICY_VIOLATION)
         finally:
             self._pinging.cancel()
@@ -209,7 +209,7 @@ class Stream:
         self._pinging = self._loop.call_later(PING_SECONDS, self._ping)
 
     def _ping(self) -> None:
-        self._outbox.ping()
+        self.outbox.ping()
         self._ping_later()
 
     async def _listen(self) -> None:
@@ -261,7 +261,7 @@ class Stream:
         """Flushes the remaining responses and sends a close frame. Aborts the connection on a timeout."""
         try:
             async with asyncio.timeout(CLOSE_SECONDS_MAX):
-                await self._outbox.flush()
+                await self.outbox.flush()
                 await self._socket.close(code=code, message=why)
         except TimeoutError:
             self._abort()
@@ -274,7 +274,7 @@ class Stream:
             task.cancel()
         if left := [task for task in tasks if not task.done()]:
             await asyncio.wait(left)
-        self._outbox.drop()
+        self.outbox.drop()
         for do in self._on_disconnect:
             do()
 
@@ -290,7 +290,7 @@ class Stream:
 
     def _begin_early(self, message: Any) -> None:
         """Starts a frame with one request before the reading task wakes. That task handles all other frames."""
-        if self._current is not None or message.type is not WSMsgType.TEXT:
+        if self._current is not None or self.outbox.is_full or message.type is not WSMsgType.TEXT:
             return
         asked = only_request_in(message.data) if message.data.isascii() else None
         if asked is not None and asked.id not in self._tasks:
@@ -305,6 +305,8 @@ class Stream:
             raise bad_request(f"The id {twice} is already in use; give each request a unique id.")
         # Most frames are short, and `in_batches` would cost as much as starting a request.
         for count, asked in enumerate(requests, 1):
+            if self.outbox.is_full:
+                await self.outbox.wait_room()
             self._begin(asked)
             if not count % WAKEUP_BUDGET:
                 await asyncio.sleep(0)
@@ -352,7 +354,7 @@ class Stream:
                 )
                 raise refused("overloaded", detail, limit="stream_requests_max", limit_value=REQUESTS_MAX)
         except ApiError as error:
-            self._outbox.send(encode_error(asked.id, error))
+            self.outbox.send(encode_error(asked.id, error))
             return
         work = self._execute
         if operation.kind is Kind.EVENTS:
@@ -370,15 +372,15 @@ class Stream:
             if answer is None:
                 return False
             if call.has_large_answer:
-                self._outbox.send_large(LargeResponse(self.context, [[asked.id, 200, answer]]))
+                self.outbox.send_large(LargeResponse(self.context, [[asked.id, 200, answer]]))
             elif is_alone:
-                self._outbox.send_now(encode([(asked.id, 200, answer)]))
+                self.outbox.send_now(encode([(asked.id, 200, answer)]))
             else:
-                self._outbox.send(encode_response(asked.id, 200, answer))
+                self.outbox.send(encode_response(asked.id, 200, answer))
         except Exception as error:
             refusal = to_api_error(error, operation)
             status = refusal.status
-            self._outbox.send(encode_error(asked.id, refusal))
+            self.outbox.send(encode_error(asked.id, refusal))
         self._count(operation, status, perf_counter() - began, is_declined=False)
         return True
 
@@ -399,7 +401,7 @@ class Stream:
             detail = f"A stream accepts only `{CANCEL}`, `{CREDIT}`, `{DRAIN}` and operation names."
             raise refused("no_such_route", detail)
         answer = {"ok": True} if exists else {"ok": False, "reason": "not_under_way"}
-        self._outbox.send(encode_response(asked.id, 200, answer))
+        self.outbox.send(encode_response(asked.id, 200, answer))
 
     def _cancel(self, of: int) -> None:
         task = self._tasks.get(of)
@@ -424,9 +426,12 @@ class Stream:
         try:
             answer = await work(call, operation, asked)
             if call.has_large_answer:
-                self._outbox.send_large(LargeResponse(self.context, [[asked.id, status, answer]]))
+                self.outbox.send_large(LargeResponse(self.context, [[asked.id, status, answer]]))
             else:
                 encoded = encode_response(asked.id, status, answer)
+                if self.outbox.is_full and len(encoded) > SHORT_RESPONSE_BYTES_MAX and _is_read(operation):
+                    self.outbox.send_large(LargeResponse(self.context, [Raw(encoded)]))
+                    encoded = b""
             is_declined = not getattr(answer, "ok", True)
         except (Exception, asyncio.CancelledError) as error:
             call.is_over = True
@@ -441,12 +446,12 @@ class Stream:
             if asked.id in self._waiting.operations:
                 self._waiting.remove(asked.id)
         if encoded:
-            self._outbox.send(encoded, call.undo)
+            self.outbox.send(encoded, call.undo)
         self._count(operation, status, perf_counter() - began, is_declined=is_declined)
 
     def _count(self, operation: Operation, status: int, seconds: float, *, is_declined: bool) -> None:
         metrics = self.context.metrics
-        if self._is_page and (operation.right == "reader" or operation.at.method == GET):
+        if self._is_page and _is_read(operation):
             metrics.requests[PAGE_READ, status].observe(seconds)
             return
         metrics.mufakat_stream_request_seconds.labels(operation.name, str(status)).observe(seconds)
@@ -478,11 +483,11 @@ class Stream:
                         if not await credit.take():
                             raise refused("stopping")
                         payload = {"event": event.name, "position": event.position, "data": event.data}
-                        self._outbox.send(encode_response(asked.id, EVENT_STATUS, payload))
+                        self.outbox.send(encode_response(asked.id, EVENT_STATUS, payload))
                         del event, payload
                     # Otherwise each idle subscription would keep its last events in memory.
                     batch.clear()
-                    await self._outbox.wait_capacity()
+                    await self.outbox.wait_capacity()
             return {"ok": True}
         finally:
             del self._credits[asked.id], self._subscriptions[asked.id]

@@ -217,20 +217,20 @@ async def test_pending_requests_per_stream_are_limited(served, monkeypatch):
     assert refused[0][2]["retry_after_s"] == 1
 
 
-async def test_a_client_that_does_not_read_is_disconnected(served, monkeypatch):
-    """This bounds the memory that a stalled client can use."""
+async def test_a_client_that_does_not_read_is_disconnected(monkeypatch):
     monkeypatch.setattr(outbox, "UNREAD_BYTES_MAX", 1_000_000)
-    socket = await served.connect()
-    socket._response.connection.transport.pause_reading()
-    text = "a" * 100_000
+    async with toy_node(body_timeout_ms="200") as served:
+        socket = await served.connect()
+        socket._response.connection.transport.pause_reading()
+        text = "a" * 100_000
 
-    with pytest.raises(ConnectionError):
-        for number in range(1, 1_000):
-            await ask(socket, [number, "lock.echo", {"text": text}])
+        with pytest.raises(ConnectionError):
+            for number in range(1, 1_000):
+                await ask(socket, [number, "lock.echo", {"text": text}])
 
-    await eventually(lambda: not served.context.metrics.mufakat_streams.rows()[()])
-    # The undo hooks of the undelivered responses have run.
-    assert served.toys.taken_back
+        await eventually(lambda: not served.context.metrics.mufakat_streams.rows()[()])
+        # The undo hooks of the undelivered responses have run. The node has started no further requests.
+        assert 0 < len(served.toys.taken_back) < 50
 
 
 # Authentication. `tests/access` checks every operation with every kind of token.
