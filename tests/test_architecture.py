@@ -512,9 +512,8 @@ def test_services_use_only_the_interface_of_a_replica():
 
 def test_third_party_imports_are_declared_in_pyproject():
     declared = (ROOT / "pyproject.toml").read_text("utf-8").replace("-", "_")
-    #: aiohttp installs the first two, and its headers use their types. `mufakat` installs the third, and
-    #: python-neo-lzf the last.
-    brought_along = {"multidict", "yarl", "mufakat_cli", "lzf"}
+    #: aiohttp installs the first two, and its headers use their types. `mufakat` installs the third.
+    brought_along = {"multidict", "yarl", "mufakat_cli"}
 
     used = {name.split(".")[0] for module in modules() for name in names(module, types=False)}
     foreign = used - set(PACKAGES) - sys.stdlib_module_names - brought_along

@@ -16,8 +16,7 @@ needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis
 #: The path of a `redis-server` 7.4, the version that nodes claim. Debian has 7.0; conda-forge has 7.4.
 REDIS_7_4 = os.environ.get("TEST_REDIS_7_4", "")
 needs_redis_7_4 = pytest.mark.skipif(not REDIS_7_4, reason="TEST_REDIS_7_4 names no redis-server")
-#: These packages have no wheels for Python 3.15.
-needs_lzf = pytest.mark.skipif(not find_spec("lzf"), reason="python-neo-lzf is not installed")
+#: This package has no wheels for Python 3.15.
 needs_theine = pytest.mark.skipif(not find_spec("theine_core"), reason="theine-core is not installed")
 needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 needs_loopback_range = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has several loopback addresses")

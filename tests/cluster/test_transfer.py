@@ -10,7 +10,7 @@ from bench.transfer import FILL, digest_of, in_steps, redis_in
 from mufakat_server.services.tools.launcher.redis_ports import redis_port
 from mufakat_server.services.tools.transfer import target, writer
 from tests.cluster.tools import ask, free_port, kill_process_of, mufakat, running_cluster, wait_raised
-from tests.tiers import REDIS_7_4, needs_lzf, needs_redis, needs_redis_7_4
+from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4
 
 pytestmark = [pytest.mark.cluster, needs_redis, pytest.mark.long]
 
@@ -59,7 +59,6 @@ def source(tmp_path):
         yield client
 
 
-@needs_lzf
 def test_keys_of_all_types_survive_a_leader_kill_and_the_way_back(nodes, source, tmp_path, monkeypatch):
     in_steps(source, FILL, KEYS)
     send, killed = writer.Writer._send, []
@@ -102,7 +101,6 @@ def test_commands_find_the_cache_in_the_separated_topology(source, tmp_path, mon
 
 
 @needs_redis_7_4
-@needs_lzf
 def test_expiries_of_hash_fields_move_in_and_out(nodes, tmp_path):
     with redis_in(tmp_path, REDIS_7_4, free_port()) as source:
         source.hset("cart", mapping={"tea": 1, "rice": 2})
@@ -113,7 +111,6 @@ def test_expiries_of_hash_fields_move_in_and_out(nodes, tmp_path):
         assert copy.hpexpiretime("cart", "tea", "rice") == [4_000_000_000_123, -1]
 
 
-@needs_lzf
 def test_file_is_imported_and_a_damaged_one_writes_nothing(nodes, source, tmp_path):
     in_steps(source, FILL, 200)
     source.save()
@@ -127,7 +124,6 @@ def test_file_is_imported_and_a_damaged_one_writes_nothing(nodes, source, tmp_pa
     assert nodes.client(1).hgetall("key:56") == {b"name": b"user 56", b"visits": b"56", b"plan": b"free"}
 
 
-@needs_lzf
 def test_data_that_does_not_fit_is_written_only_with_the_proposed_settings(nodes, source):
     source.mset({f"key:{number}": "x" * 1000 for number in range(1000)})
     source.config_set("maxmemory-policy", "allkeys-lfu")
@@ -184,7 +180,6 @@ def test_second_run_copies_only_what_is_missing_and_overwrites_only_on_request(n
     assert 'Only in the cluster, and kept: 1 key ("own").' in replaced.output
 
 
-@needs_lzf
 def test_data_that_cannot_be_stored_is_reported_and_skipped_only_on_request(nodes, source):
     source.mset({"small": 1, "large\x1b[0m": bytes(2 << 20)})
     source.function_load("#!lua name=mine\nredis.register_function('one', function() return 1 end)")

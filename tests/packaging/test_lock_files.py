@@ -72,13 +72,9 @@ def test_the_lock_files_satisfy_pyproject(platform):
 
 
 @each_platform
-def test_the_packages_of_optional_features_are_installed_where_they_have_wheels(platform):
-    """The tests of these features are skipped without the packages, so they would not notice a wrong marker."""
-    optional = {"python-neo-lzf", "theine-core"}
-
-    assert optional & pins("run.txt", platform).keys() == (
-        set() if platform["python_version"] == "3.15" else optional
-    )
+def test_the_package_of_an_optional_feature_is_installed_where_it_has_wheels(platform):
+    """The tests of this feature are skipped without the package, so they would not notice a wrong marker."""
+    assert ("theine-core" in pins("run.txt", platform)) == (platform["python_version"] != "3.15")
 
 
 def test_the_main_tests_install_no_browser_site_builder_or_type_checker():

@@ -12,7 +12,7 @@ from typing import BinaryIO, NamedTuple, Protocol, cast
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from mufakat_server.common.clock import wall_us
-from mufakat_server.services.protocols.redis.rdb.errors import MissingLzf, OtherFormat, RdbError
+from mufakat_server.services.protocols.redis.rdb.errors import OtherFormat, RdbError
 from mufakat_server.services.protocols.redis.rdb.files import Record, Skipped, read_file
 from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError, reason, unreadable
 
@@ -98,7 +98,7 @@ class FileSource:
                 "by gzip, unpack it. If it is an append-only file, start Redis with it, and import the URL of that "
                 "server."
             ) from error
-        except (RdbError, MissingLzf) as error:
+        except RdbError as error:
             raise ClusterError(f"{self.name} cannot be imported: {error}.") from error
         changed, self.gaps = properties[CHANGED_KEYS_PROPERTY], []
         if re.fullmatch(rb"\d{1,19}", changed):
@@ -133,12 +133,9 @@ class ServerSource:
     def records(self) -> Iterator[Record | Skipped]:
         with self._connected() as link:
             scan = Scan(link)
-            try:
-                for record in scan.records():
-                    self.fraction = scan.fraction
-                    yield record
-            except MissingLzf as error:
-                raise ClusterError(f"{self.name} cannot be imported: {error}.") from error
+            for record in scan.records():
+                self.fraction = scan.fraction
+                yield record
         self.gaps = scan.gaps
 
     @contextmanager

@@ -3,7 +3,6 @@
 import gzip
 import lzma
 import subprocess
-import sys
 from io import BytesIO
 from types import SimpleNamespace
 
@@ -62,25 +61,12 @@ def test_dump_that_redis_cli_has_piped_is_read_with_and_without_gzip(server, tmp
     assert read(tmp_path / "piped") == read(tmp_path / "packed") == RECORDS
 
 
-def test_without_lzf_a_file_with_a_compressed_string_is_rejected(tmp_path, monkeypatch):
-    monkeypatch.setitem(sys.modules, "lzf", None)
-    (file := tmp_path / "dump.rdb").write_bytes(b"REDIS0010\x00\x03key\xc3\x04\x03\x02abc\xff" + bytes(8))
-
-    with pytest.raises(ClusterError, match="python-neo-lzf is missing"):
-        read(file)
-
-
 @needs_redis
-def test_without_lzf_a_server_is_rejected_until_it_stops_compressing(server, monkeypatch):
-    """A skipped key would be lost with `--skip-unsupported`."""
-    monkeypatch.setitem(sys.modules, "lzf", None)
+def test_compressed_strings_are_read_from_a_server_and_its_file(server, tmp_path):
     server.set("key", "a" * 100)
-    with pytest.raises(ClusterError, match="python-neo-lzf is missing") as caught:
-        read(f"redis://{server.address}")
+    server.save()
 
-    server.execute_command(*str(caught.value).split("`")[1].split())
-
-    assert read(f"redis://{server.address}") == [Record(0, b"key", b"a" * 100)]
+    assert read(f"redis://{server.address}") == read(tmp_path / "dump.rdb") == [Record(0, b"key", b"a" * 100)]
 
 
 def test_damaged_gzip_file_is_rejected(tmp_path):

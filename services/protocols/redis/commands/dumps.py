@@ -10,7 +10,7 @@ from typing import Any
 from mufakat_server.services.cache.replicated.limits import ELEMENT_OVERHEAD_BYTES
 
 from ..datatypes.containers import replace
-from ..rdb.errors import MissingLzf, RdbError, WrongFooter
+from ..rdb.errors import RdbError, WrongFooter
 from ..rdb.meter import Item, Meter
 from ..rdb.payloads import decode, encode
 from ..rdb.stored import elements_of, largest_element, stored_bytes, value_of
@@ -23,8 +23,10 @@ from ..staging.changes import StagedChanges
 from ..staging.pacing import ITEM_STEPS, STEP_BYTES, chunks, ordered, paced_strings
 from ..table import Arguments, data
 
-#: A string is decompressed without a pause. It may be twice as long as an element, or this long if that is more.
+#: A decompressed string may be twice as long as an element, or this long if that is more.
 DECOMPRESSED_BYTES_MIN = 1 << 20
+#: The steps for one byte of a compressed string.
+COMPRESSED_BYTE_STEPS = 2
 #: The highest value of the two options that describe how a key was used. Mufakat checks and ignores them.
 _USAGE_MAX = {b"IDLETIME": 1 << 63, b"FREQ": 255}
 
@@ -56,6 +58,9 @@ class _Pacer(Meter):
         if size > max(DECOMPRESSED_BYTES_MIN, 2 * limits.element_bytes):
             raise RedisError(f"ERR {limits.exceeded('value_bytes', f'a string in the payload has {size} bytes')}")
         self.allocate(0, size)
+
+    def decode(self, size: int) -> None:
+        self._staged.spend(COMPRESSED_BYTE_STEPS * size)
 
 
 @data("dump", 2)
@@ -118,8 +123,6 @@ def _decoded(payload: bytes, pacer: _Pacer) -> Value:
         raise RedisError("ERR DUMP payload version or checksum are wrong") from None
     except RdbError as error:
         raise RedisError(f"ERR Bad data format: {error}") from None
-    except MissingLzf as error:
-        raise RedisError(f"ERR The cache's leader cannot read the payload: {error}") from None
 
 
 def _check_collection(staged: StagedChanges, value: Value, pacer: _Pacer) -> None:

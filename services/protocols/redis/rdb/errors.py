@@ -31,16 +31,3 @@ class Unsupported(RdbError):
 
 class Skippable(Unsupported):
     """The reader has passed the unsupported value, so the rest of a file can be read."""
-
-
-class MissingLzf(Exception):
-    """The input has a compressed string, and the package that reads it is missing.
-
-    This is not an `RdbError`, because the data is intact and must not be skipped.
-    """
-
-    def __str__(self) -> str:
-        return (
-            "a string is compressed, and the package python-neo-lzf is missing. Install it, use Python 3.14, or run "
-            "`CONFIG SET rdbcompression no` at the source and read the data again"
-        )

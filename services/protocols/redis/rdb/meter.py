@@ -27,7 +27,10 @@ class Meter:
         """Announces that the input will be decoded to `count` more elements or `size` more bytes."""
 
     def decompress(self, size: int) -> None:
-        """Works like `allocate`, for one string that is decompressed without a pause."""
+        """Works like `allocate`, for one string that will be decompressed."""
+
+    def decode(self, size: int) -> None:
+        """Announces that this many bytes of a compressed string will be decoded."""
 
 
 UNMETERED = Meter()

@@ -7,7 +7,8 @@ from typing import BinaryIO
 
 import anycrc  # type: ignore[import-untyped]  # compiled, without type stubs
 
-from .errors import MissingLzf, RdbError
+from . import lzf
+from .errors import RdbError
 from .meter import UNMETERED, Meter
 
 #: The RDB versions of Redis 5 to 6.2, 7.0, 7.2 and 7.4. Valkey has its own numbers from version 9 on.
@@ -15,8 +16,6 @@ REDIS_5, REDIS_7_0, REDIS_7_2, REDIS_7_4, VALKEY_9 = 9, 10, 11, 12, 80
 CHECKSUM_BYTES = 8
 #: Files are read and written, and checksums are computed, in blocks of this size.
 BLOCK_BYTES = 1 << 20
-#: Three bytes of LZF stand for at most 264 bytes. The library takes sizes as C integers.
-_LZF_RATIO_MAX, _LZF_BYTES_MAX = 88, (1 << 31) - 1
 #: The first bytes of a length with 32 or 64 bits, and of a string that is an integer or is compressed.
 _LENGTH_32, _LENGTH_64, _INTEGER_8, _COMPRESSED = 0x80, 0x81, 0xC0, 0xC3
 _SHORT_LENGTHS = [bytes([number]) for number in range(64)]
@@ -116,19 +115,11 @@ class Reader:
     def _decompressed(self) -> bytes:
         compressed_size, size = self.length(), self.length()
         compressed = self.take(compressed_size)
-        if not 0 < size <= _LZF_RATIO_MAX * compressed_size or max(size, compressed_size) > _LZF_BYTES_MAX:
+        if not 0 < size <= lzf.RATIO_MAX * compressed_size:
             raise self.error("a compressed string has an impossible size")
         self.meter.decompress(size)
-        try:
-            # Import here, because the package is optional and only compressed strings need it.
-            import lzf  # type: ignore[import-not-found]  # compiled, without type stubs
-        except ImportError as error:
-            raise MissingLzf from error
-        try:
-            string: bytes | None = lzf.decompress(compressed, size)
-        except ValueError:
-            string = None
-        if string is None or len(string) != size:
+        string = lzf.decompress(compressed, size, self.meter)
+        if string is None:
             raise self.error("a compressed string is damaged")
         return string
 

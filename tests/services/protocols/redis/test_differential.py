@@ -14,7 +14,7 @@ from mufakat_server.services.protocols.redis.table import COMMANDS
 from tests.services.protocols.redis.comparison import SCRIPTS, Comparison
 from tests.services.protocols.redis.random_commands import Generator
 from tests.services.protocols.redis.real_redis import redis_server
-from tests.tiers import REDIS_7_4, needs_lzf, needs_redis, needs_redis_7_4, seeds
+from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
 
 pytestmark = pytest.mark.long
 
@@ -64,7 +64,6 @@ async def compare(seed, connect_ours, connect_theirs, before_batch, is_7_4):
     ],
 )
 @seeds(1, nightly=41)
-@needs_lzf
 async def test_a_cluster_replies_like_redis(redis, tmp_path, seed, program):
     log, nodes, is_7_4 = redis.cluster.log, cycle(redis.ports), program == REDIS_7_4
 

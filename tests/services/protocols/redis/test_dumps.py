@@ -1,7 +1,6 @@
 """`DUMP` and `RESTORE`."""
 
 import asyncio
-import sys
 
 import pytest
 
@@ -25,7 +24,7 @@ from tests.services.protocols.redis.rdb.samples import (
 )
 from tests.services.protocols.redis.script_tools import set_limits
 from tests.services.protocols.redis.tools import Refused, block
-from tests.tiers import needs_lzf, needs_redis, seeds
+from tests.tiers import needs_redis, seeds
 
 TEXT, LIST = encode(b"text"), encode([b"a", b"b"])
 
@@ -119,14 +118,16 @@ async def test_a_bad_restore_changes_nothing(client, words, error):
     assert await client("GET", "key") == b"old"
 
 
-async def test_without_lzf_only_a_compressed_payload_is_rejected(client, other, monkeypatch):
-    monkeypatch.setitem(sys.modules, "lzf", None)
-    assert await client("RESTORE", "key", 0, TEXT) == "OK"
+async def test_a_long_compressed_string_is_decoded_with_pauses(client, monkeypatch):
+    pauses, pause = [], LongRun.pause
+    monkeypatch.setattr(LongRun, "pause", lambda *arguments: pauses.append(pause(*arguments)))
+    compressed = b"\x00a" + b"\x20\x00" * 150_000
+    payload = sealed(b"\x00\xc3" + length_bytes(len(compressed)) + length_bytes(450_001) + compressed)
 
-    reply = await client("RESTORE", "key", 0, sealed(b"\x00\xc3\x04\x03\x02abc"), "REPLACE")
+    assert await client("RESTORE", "key", 0, payload) == "OK"
 
-    assert isinstance(reply, Refused) and "python-neo-lzf is missing" in reply
-    assert await client("GET", "key") == await other("GET", "key") == b"text"
+    assert len(pauses) >= 5
+    assert await client("GET", "key") == b"a" * 450_001
 
 
 async def test_only_the_limits_on_bytes_apply(redis, client):
@@ -179,7 +180,6 @@ async def test_restore_serves_a_blocked_client(redis, client):
 
 @pytest.mark.long
 @needs_redis
-@needs_lzf
 async def test_keys_migrate_from_a_real_server_and_can_be_restored_there(redis, client, tmp_path):
     with real_server("redis-server", tmp_path) as real:
         for words in PLAIN_COMMANDS + STREAM_COMMANDS:

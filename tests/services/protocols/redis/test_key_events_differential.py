@@ -9,7 +9,7 @@ import pytest
 from tests.services.protocols.redis.comparison import Comparison
 from tests.services.protocols.redis.random_commands import Generator
 from tests.services.protocols.redis.real_redis import redis_server
-from tests.tiers import REDIS_7_4, needs_lzf, needs_redis, needs_redis_7_4, seeds
+from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
 
 pytestmark = pytest.mark.long
 
@@ -50,7 +50,6 @@ async def events_until_now(publisher, subscriber, is_7_4):
     ],
 )
 @seeds(1, nightly=6)
-@needs_lzf
 async def test_a_cluster_announces_the_events_of_redis(redis, client, other, tmp_path, seed, program):
     random, history, kinds, is_7_4 = Random(seed), [], set(), program == REDIS_7_4
     async with redis_server(tmp_path, program) as connect:

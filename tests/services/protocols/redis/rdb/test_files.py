@@ -15,7 +15,7 @@ from mufakat_server.services.protocols.redis.rdb.payloads import decode
 from mufakat_server.services.protocols.redis.rdb.values import ZERO_ID, Delivery
 from tests.services.protocols.redis.rdb.random_values import random_values, stream_id
 from tests.services.protocols.redis.rdb.samples import LATER_MS, PLAIN, RECORDED, STREAM_COMMANDS, TIMED, real_server
-from tests.tiers import REDIS_7_4, needs_lzf, needs_redis, needs_redis_7_4, seeds
+from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
 
 SERVERS = ["redis-6.2", "redis-7.0", "redis-7.4", "redis-8.8", "valkey-9"]
 
@@ -49,7 +49,6 @@ def random_records(seed, **options):
 
 
 @pytest.mark.parametrize("server", SERVERS)
-@needs_lzf
 def test_the_file_of_a_real_server_has_the_values_that_it_was_given(server):
     expected, values = PLAIN | (TIMED if server >= "redis-7.4" else {}), values_in(server)
     assert {key: values[key] for key in expected} == expected
@@ -57,7 +56,6 @@ def test_the_file_of_a_real_server_has_the_values_that_it_was_given(server):
 
 
 @pytest.mark.parametrize("server", SERVERS)
-@needs_lzf
 def test_the_file_of_a_real_server_has_a_stream_with_its_groups(server):
     stream = values_in(server)[b"stream"]
     added = {
@@ -75,7 +73,6 @@ def test_the_file_of_a_real_server_has_a_stream_with_its_groups(server):
     assert new.active_ms == (-1 if server >= "redis-7.4" else new.seen_ms)
 
 
-@needs_lzf
 def test_what_only_redis_8_has_is_reported_or_converted():
     assert {each for each in read(recorded("redis-8.8")) if isinstance(each, Skipped)} == {
         Skipped(0, None, "a library of functions"),
@@ -105,7 +102,6 @@ def test_a_file_holds_its_records_exactly(seed, block_bytes, monkeypatch):
     assert read(written(records)) == records == read(written(records, valkey_hashes=True), Pipe)
 
 
-@needs_lzf
 def test_a_file_has_the_lowest_version_that_holds_its_records():
     values = values_in("redis-7.4")
 
@@ -143,7 +139,6 @@ def test_only_the_end_mark_of_a_transfer_may_follow_the_checksum(block_bytes, mo
 
 @seeds(1, 50)
 @pytest.mark.parametrize("server", SERVERS)
-@needs_lzf
 def test_a_damaged_file_is_rejected(server, seed):
     random = Random(seed)
     for _ in range(20):
@@ -160,7 +155,6 @@ def test_a_damaged_file_is_rejected(server, seed):
         pytest.param(REDIS_7_4, "redis-7.4", marks=needs_redis_7_4, id="7.4"),
     ],
 )
-@needs_lzf
 def test_a_real_server_loads_our_file(program, source, tmp_path):
     # Later servers cannot read the largest entry; see `packed.DISPUTED_LENGTHS`.
     values = values_in(source)

@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.protocols.redis.rdb.dialects import Dialect
-from mufakat_server.services.protocols.redis.rdb.errors import MissingLzf, RdbError, Unsupported, WrongFooter
+from mufakat_server.services.protocols.redis.rdb.errors import RdbError, Unsupported, WrongFooter
 from mufakat_server.services.protocols.redis.rdb.payloads import decode, encode
 from mufakat_server.services.protocols.redis.rdb.primitives import crc64
 from mufakat_server.services.protocols.redis.rdb.stored import elements_of, largest_element, stored_bytes, value_of
@@ -23,7 +23,7 @@ from mufakat_server.services.protocols.redis.rdb.values import (
 )
 from tests.services.protocols.redis.rdb.random_values import random_values, stream_id
 from tests.services.protocols.redis.rdb.samples import sealed
-from tests.tiers import needs_lzf, seeds
+from tests.tiers import seeds
 
 ONE = stream_id(1, 0)
 ENTRIES = {ONE: (b"a", b"b")}
@@ -101,7 +101,7 @@ def test_encodings_that_the_recorded_files_lack_are_read(body, value):
         (b"\x04\x02\x01a\x01b\x01a\x01c", "repeated", 10),
         (b"\x05\x01\x01a" + b"\xff" * 8, "not a number", 12),
         (b"\x00\xc3\x02\x80\x7f\xff\xff\xff\x00a", "impossible size", 10),
-        pytest.param(b"\x00\xc3\x03\x20\xe0\xff\xff", "compressed string is damaged", 7, marks=needs_lzf),
+        (b"\x00\xc3\x03\x20\xe0\xff\xff", "compressed string is damaged", 7),
         (b"\x0b\x0a\x02\0\0\0\xff\xff\xff\xff\x01\0", "intset is damaged", 12),
         (encode(Stream(ENTRIES, ZERO_ID, ZERO_ID, 1))[:-11], "last id", 52),
     ],
@@ -135,7 +135,7 @@ def test_damage_behind_a_valid_checksum_is_rejected_or_gives_a_value_that_can_be
         for _ in range(100):
             body, value = bytearray(payload[:-10]), b""
             body[random.randrange(len(body))] = random.choice((0, 1, 0x80, 0x81, 0xC3, 0xFF, random.randrange(256)))
-            with suppress(RdbError, MissingLzf):
+            with suppress(RdbError):
                 value = decode(sealed(bytes(body)))
             assert isinstance(value, bytes) or decode(encode(value_of(stored(value)))) == value
 
