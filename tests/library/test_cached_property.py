@@ -223,6 +223,9 @@ async def in_memory(monkeypatch, nowhere, caplog):
     values = {}
 
     async def ask(_, operation, body, **options):
+        if operation == "cache.renew":
+            # A busy host makes a call slow enough to renew its fill lease. The put does not need that lease.
+            return {"ok": False}
         if operation == "cache.put":
             values[body["key"]] = body["val"]
         if body["key"] in values:
