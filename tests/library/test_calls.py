@@ -96,6 +96,21 @@ async def test_client_discovers_the_nodes_of_another_group():
         assert (len(lock.asked), len(queue.asked)) == (1, 2)
 
 
+async def test_consumer_that_discovers_its_nodes_logs_no_failure(caplog):
+    caplog.set_level("INFO", "mufakat")
+    async with (
+        scripted(queue_consume=lambda _: None) as (_, queue),
+        scripted(queue_consume=lambda _: (404, {**NOT_HOSTED, "addresses": [place]})) as (client, lock),
+    ):
+        place = queue.address.removeprefix("http://")
+        lock.groups = ["lock"]
+
+        async with concurrently(anext(client.queue("q").consume())):
+            await queue.wait_asked("queue.consume")
+
+    assert [text for text in caplog.messages if place in text] == []
+
+
 @pytest.mark.long
 async def test_group_with_unreachable_or_unknown_nodes_raises_a_clear_error(nowhere):
     """At first, the node of the other group knows no address. Then it keeps naming the same unreachable node."""

@@ -72,6 +72,8 @@ class FailedAttempt:
     took_s: float = 0.0
     #: The address of the node, if it is *full*: it has no room for another waiting request, but other nodes may.
     full_node: str | None = None
+    #: True if the node does not host the group, and has named the nodes that do.
+    is_redirect: bool = False
 
 
 @dataclass(slots=True)
@@ -343,7 +345,7 @@ class Calls:
             # This node does not host the group, but it has listed the nodes that do. Retry on those nodes. If they
             # stay unreachable, the call ends with this error.
             known = ", ".join(site[group])
-            return FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({known})."))
+            return FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({known})."), is_redirect=True)
         raise error_of(body)
 
 

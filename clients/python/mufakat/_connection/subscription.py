@@ -106,7 +106,9 @@ class Subscription:
                 raise error
             if search.end_round() >= self._calls.seconds and self._operation != "queue.consume":
                 raise error
-            self._outage.on_failure(error)
+            # The first redirect is how a client finds the nodes of a group.
+            if attempt > 1 or not tried.is_redirect:
+                self._outage.on_failure(error)
             await asyncio.sleep(max(BETWEEN_CALLS.delay(attempt), tried.pause_s))
         raise AssertionError("unreachable")
 
