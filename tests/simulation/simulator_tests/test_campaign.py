@@ -175,7 +175,7 @@ def test_a_failing_seed_shrinks():
     bug = load_bugs()["link_ends_at_an_odd_error"]
     seed, _, failure = hunt(bug, range(1, 40))
     with planted(bug):
-        least = shrink(seed, tell=lambda text: None)
+        least = shrink(seed, tell=lambda text: None, group=bug.group)
 
     assert kind_of(least) == failure
     assert "--without-" in least.options
