@@ -130,6 +130,21 @@ async def test_a_long_compressed_string_is_decoded_with_pauses(client, monkeypat
     assert await client("GET", "key") == b"a" * 450_001
 
 
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_a_long_compressed_string_is_restored_in_a_transaction_and_in_a_script(client, is_damaged):
+    compressed = b"\x00a" + b"\x20\x00" * 50_000
+    payload = sealed(b"\x00\xc3" + length_bytes(len(compressed)) + length_bytes(150_001 + is_damaged) + compressed)
+    script = "redis.call('INCR', KEYS[2]) return redis.pcall('RESTORE', KEYS[1], 0, ARGV[1])"
+
+    for words in (["MULTI"], ["INCR", "runs"], ["RESTORE", "a", 0, payload]):
+        await client(*words)
+    replies = [(await client("EXEC"))[1], await client("EVAL", script, 2, "b", "runs", payload)]
+
+    assert all("is damaged" in each if is_damaged else each == "OK" for each in replies), replies
+    value = None if is_damaged else b"a" * 150_001
+    assert await client("MGET", "a", "b", "runs") == [value, value, b"2"]
+
+
 async def test_only_the_limits_on_bytes_apply(redis, client):
     set_limits(redis, items=100, value_bytes=1000, element_bytes_min=0, command_bytes=50_000, data_bytes_min=0)
     many = [b"%d" % number for number in range(2000)]
