@@ -107,7 +107,6 @@ def test_each_request_of_a_burst_gets_its_response(operation, body, key, differe
 @pytest.mark.parametrize("ending", ["reads", "disconnects", "never reads"])
 def test_a_burst_of_pops_waits_while_the_client_does_not_read(ending, overflows, monkeypatch):
     """Otherwise the node would hold all messages in memory, and lose them with the connection."""
-    monkeypatch.setattr(outbox, "RESERVED_BYTES_MAX", 4 << 20)
 
     async def story() -> None:
         async with mufakat.connect(cluster.addresses) as client, aiohttp.ClientSession() as session:
@@ -137,6 +136,90 @@ def test_a_burst_of_pops_waits_while_the_client_does_not_read(ending, overflows,
         cluster.run(story())
 
     assert len(overflows) == (ending == "never reads")
+
+
+@pytest.mark.long
+def test_a_lock_is_renewed_during_a_burst_of_large_pops():
+    """The messages take 20 seconds in total, so the renewals must not wait behind all of them."""
+
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses, timeout=60) as client:
+            for _ in range(BURST):
+                await client.queue("q").send(TEXT * 100)
+            network, nodes = cluster.world.network, cluster.world.hosts("nodes")
+            for host in set(network.hosts.values()) - set(nodes):
+                network.link(nodes[0], host).bytes_per_s = 2_000_000
+            async with client.lock("lock", ttl=10):
+                pops = [client.ask("queue.pop", {"queue": "q"}, changes=True) for _ in range(BURST)]
+                assert [each["item"] for each in await asyncio.gather(*pops)] == [TEXT * 100] * BURST
+
+    with simulated_cluster(1) as cluster:
+        cluster.run(story())
+
+
+@pytest.mark.parametrize("is_after_small_ones", [False, True])
+def test_a_frozen_client_holds_few_large_messages(is_after_small_ones, overflows):
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses) as client, aiohttp.ClientSession() as session:
+            socket = await session.ws_connect(f"{cluster.addresses[0]}/stream")
+            await socket.receive()
+            pops, responses = [[id + 1, "queue.pop", {"queue": "q"}] for id in range(BURST)], []
+            if is_after_small_ones:
+                await client.queue("q").send_many(range(BURST))
+                await socket.send_json(pops)
+                while len(responses) < BURST:
+                    responses += await socket.receive_json()
+                await asyncio.sleep(2)
+            for _ in range(BURST):
+                await client.queue("q").send(TEXT * 20)
+            socket._response.connection.transport.pause_reading()
+            await socket.send_json(pops)
+            await asyncio.sleep(5)
+            assert BURST // 2 < (await client.queue("q").stats())["ready"] < BURST
+
+    with simulated_cluster(1) as cluster:
+        cluster.run(story())
+
+
+def test_many_small_pops_run_at_once(monkeypatch):
+    reserved, release = [], outbox.Outbox.release
+    monkeypatch.setattr(outbox.Outbox, "release", lambda *it: (reserved.append(it[0]._reserved.used), release(*it)))
+
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses) as client:
+            await client.queue("q").send_many(range(600))
+            await asyncio.gather(*[client.ask("queue.pop", {"queue": "q"}, changes=True) for _ in range(600)])
+
+    with simulated_cluster(1) as cluster:
+        cluster.run(story())
+
+    assert outbox.RESERVED_BYTES_MAX * 0.9 < max(reserved) <= outbox.RESERVED_BYTES_MAX
+
+
+def test_the_reads_of_frozen_clients_use_a_small_part_of_the_memory_limit(overflows, monkeypatch):
+    used, send_large = [], outbox.Outbox.send_large
+
+    def send_to_small_node(self: outbox.Outbox, frame: Any) -> None:
+        frame._context.space.memory_limit_bytes = 8 << 20
+        used.append(frame._context.large_responses.used)
+        send_large(self, frame)
+
+    async def story() -> None:
+        async with mufakat.connect(cluster.addresses) as client, aiohttp.ClientSession() as session:
+            await client.queue("q").send(TEXT * 20)
+            socket = await session.ws_connect(f"{cluster.addresses[0]}/stream")
+            await socket.receive()
+            await socket.send_json([[id + 1, "queue.peek", {"queue": "q"}] for id in range(BURST)])
+            responses = []
+            while len(responses) < BURST:
+                responses += await socket.receive_json()
+            assert {status for _, status, _ in responses} == {200, 429}
+
+    monkeypatch.setattr(outbox.Outbox, "send_large", send_to_small_node)
+    with simulated_cluster(1) as cluster:
+        cluster.run(story())
+
+    assert max(used) < 2 << 20
 
 
 def test_a_slow_client_stays_connected_while_its_buffer_is_full(overflows):

@@ -35,8 +35,11 @@ HIGH_WATER_BYTES = 64 * 1024
 FRAME_BYTES_MAX = 256 * 1024
 #: Large responses do not count as buffered. While this many bytes of them are unsent, further ones are rejected.
 LARGE_BYTES_MAX = 256 << 20
-#: Maximum total of the reservations. Each is for the worst case, so this allows about 200 pops at once.
-RESERVED_BYTES_MAX = 256 << 20
+#: The limit for the total of the reservations. Each is for the worst case, so these values allow 7 and about 200 pops
+#: at once. The limit begins low, because 200 large messages would delay a lock's renewal. Small responses raise it.
+RESERVED_BYTES_MIN, RESERVED_BYTES_MAX = 8 << 20, 256 << 20
+#: A raised limit ends if no new reservation has needed it for this long.
+RAISED_SECONDS = 1.0
 #: A client is disconnected at once above this size, which the rules for a full buffer should prevent.
 BUFFERED_BYTES_MAX = 512 << 20
 
@@ -54,8 +57,8 @@ class Outbox:
 
     __slots__ = (
         "_answers", "_bytes", "_has_gone", "_is_waking", "_large", "_large_bytes", "_must_ping", "_on_overflow",
-        "_paused", "_request", "_reserved", "_room", "_settings", "_socket", "_transport", "_watching", "_writing",
-        "_written", "is_full",
+        "_paused", "_raised_until_s", "_request", "_reserved", "_room", "_settings", "_socket", "_transport",
+        "_watching", "_writing", "_written", "is_full",
     )  # fmt: skip
 
     def __init__(
@@ -82,7 +85,8 @@ class Outbox:
         self._watching: asyncio.TimerHandle | None = None
         #: The bytes of the responses that the writer has passed to the transport.
         self._written = 0
-        self._reserved = ByteBudget(RESERVED_BYTES_MAX)
+        self._reserved = ByteBudget(RESERVED_BYTES_MIN)
+        self._raised_until_s = 0.0
         #: Large responses that the writer has not started, oldest first. Each is a whole frame.
         self._large: list[LargeResponse] = []
         self._large_bytes = 0
@@ -94,9 +98,13 @@ class Outbox:
         self._is_waking = False
         self._must_ping = False
 
-    def send(self, answer: bytes, undo: Undo | None = None) -> None:
-        """Queues a response. It is sent together with the other responses of this loop iteration."""
-        self._answers.append((answer, undo))
+    def send(self, answer: bytes, undo: Undo | None = None, *, is_urgent: bool = False) -> None:
+        """Queues a response. It is sent together with the other responses of this loop iteration. An urgent one
+        passes the others if they need several frames."""
+        if is_urgent and self._bytes > FRAME_BYTES_MAX:
+            self._answers.insert(0, (answer, undo))
+        else:
+            self._answers.append((answer, undo))
         self._bytes += len(answer)
         if self._bytes > UNREAD_BYTES_MAX:
             self._on_full()
@@ -141,6 +149,11 @@ class Outbox:
 
     async def reserve(self, size: int) -> None:
         """Waits until a response of up to `size` bytes may be produced. The caller must then call `release`."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s > self._raised_until_s:
+            self._reserved.bytes_max = RESERVED_BYTES_MIN
+        if self._reserved.used + size > RESERVED_BYTES_MIN:
+            self._raised_until_s = now_s + RAISED_SECONDS
         if not self.is_full and self._reserved.try_take(size):
             return
         await self._reserved.take(size)
@@ -151,11 +164,14 @@ class Outbox:
             raise
 
     def release(self, size: int) -> None:
+        if self._bytes <= UNREAD_BYTES_MAX // 8:
+            self._reserved.bytes_max = min(self._reserved.bytes_max + size, RESERVED_BYTES_MAX)
         self._reserved.release(size)
 
     def _on_full(self) -> None:
         if not self.is_full:
             self.is_full, self._room = True, asyncio.Event()
+            self._reserved.bytes_max = RESERVED_BYTES_MIN
             self._watch()
         if self._bytes > BUFFERED_BYTES_MAX:
             self._on_overflow()

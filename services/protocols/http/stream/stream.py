@@ -430,7 +430,7 @@ class Stream:
             else:
                 encoded = encode_response(asked.id, status, answer)
                 if self.outbox.is_full and len(encoded) > SHORT_RESPONSE_BYTES_MAX and _is_read(operation):
-                    self.outbox.send_large(LargeResponse(self.context, [Raw(encoded)]))
+                    self._send_beside_buffer(encoded)
                     encoded = b""
             is_declined = not getattr(answer, "ok", True)
         except (Exception, asyncio.CancelledError) as error:
@@ -446,8 +446,17 @@ class Stream:
             if asked.id in self._waiting.operations:
                 self._waiting.remove(asked.id)
         if encoded:
-            self.outbox.send(encoded, call.undo)
+            self.outbox.send(encoded, call.undo, is_urgent=operation.name in RENEWALS)
         self._count(operation, status, perf_counter() - began, is_declined=is_declined)
+
+    def _send_beside_buffer(self, encoded: bytes) -> None:
+        """Queues a read's response as a large one. It is a copy, unlike the others, so it has a lower limit."""
+        limit = self.context.space.memory_limit_bytes // 8
+        if limit and self.context.large_responses.used >= limit:
+            raise refused(
+                "overloaded", f"This node's memory for unsent responses ({limit} bytes) is full; try again."
+            )
+        self.outbox.send_large(LargeResponse(self.context, [Raw(encoded)]))
 
     def _count(self, operation: Operation, status: int, seconds: float, *, is_declined: bool) -> None:
         metrics = self.context.metrics
