@@ -1,14 +1,14 @@
-# All project tasks. They work in a fresh clone with Python 3.11 or newer and make. `make help` lists them.
+# All project tasks. They work in a fresh clone with Python 3.14 or newer and make. `make help` lists them.
 
 TOPOLOGY ?=
 MODE ?=
 PORT_OFFSET ?=
 GROUP ?= lock
 NODE ?=
-# The image and the published figures use 3.13 (docs/internals/benchmarks.md#python-versions). The loop starts each
-# candidate, because pyenv also lists versions that are not activated, and Debian packages `ensurepip` separately.
-PYTHON ?= $(shell for name in python3.13 python3.14 python3.12 python3.11 python3.15; do \
-	$$name -c 'import ensurepip' 2> /dev/null && command -v $$name && exit; done; command -v python3)
+# Two dependencies have no wheels for a later Python yet (docs/start/installation.md#python-315). The loop starts each
+# candidate, because pyenv also lists versions that are not activated.
+PYTHON ?= $(shell for name in python$$(cat .python-version) python3.15; do \
+	$$name -c "" 2> /dev/null && command -v $$name && exit; done; command -v python3)
 MAMBA ?= micromamba
 
 VENV := .venv
@@ -22,20 +22,20 @@ BENCH := $(VENV)/.installed-bench
 
 # Third-party packages are installed only as wheels with locked hashes, because a source build would download unlocked
 # tools. The build tools for our own packages are locked, so that step needs no network. The lock files are complete,
-# and an older pip rejects a dependency with an extra if it resolves them again.
+# so pip need not resolve them again.
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 INSTALL_LOCKED := $(INSTALL) --no-deps --only-binary :all: --require-hashes --requirement
 INSTALL_OURS := $(INSTALL) --no-index --no-deps --no-build-isolation --editable clients/python --editable .
-NOT_INSTALLED := { echo "The installation failed. The lock files cover Python 3.11 to 3.15; set" \
-	"PYTHON=/path/to/it after a 'make clean' if $(PYTHON) is another version."; exit 1; }
+NOT_INSTALLED = { echo "The installation failed. The lock files cover Python 3.14 and 3.15, and $(VENV) has" \
+	"$$($(BIN)/python --version). To change that, run 'make clean', and repeat with PYTHON=/path/to/python."; exit 1; }
 
-# The locked wheels for an image build without access to PyPI, for the Python versions of Debian 12 and 13. Once they
+# The locked wheels for an image build without access to PyPI, for both supported versions of Python. Once they
 # exist, they are updated when the lock file changes.
 WHEELS := docker/wheels/pip.conf
 DOWNLOAD := $(BIN)/python -m pip download --quiet --disable-pip-version-check --dest docker/wheels --python-version
 
 # The lock files cover every platform and every supported Python. Versions that still fit are not upgraded.
-COMPILE := $(BIN)/uv pip compile --quiet --no-config --universal --python-version 3.11 --fork-strategy fewest \
+COMPILE := $(BIN)/uv pip compile --quiet --no-config --universal --python-version 3.14 --fork-strategy fewest \
 	--generate-hashes --only-binary :all: --custom-compile-command 'make lock'
 UPGRADING = $(if $(UPGRADE),$(if $(filter all,$(UPGRADE)),--upgrade,--upgrade-package $(UPGRADE)))
 BUILD_REQUIRES := import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"], sep="\n")
@@ -219,9 +219,9 @@ $(REDIS_7_4)/bin/redis-server:
 	@$(MAMBA) create --yes --quiet --prefix $(REDIS_7_4) --override-channels --channel conda-forge redis-server=7.4
 
 $(BIN)/python:
-	@test -n "$(PYTHON)" || { echo "No python3 was found. Install Python 3.11 or newer, or set PYTHON=/path/to/it."; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "$(PYTHON) is older than Python 3.11. Install a newer one, or set PYTHON=/path/to/it."; exit 1; }
+	@test -n "$(PYTHON)" || { echo "No python3 was found. Install Python 3.14 or newer, or set PYTHON=/path/to/it."; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || \
+		{ echo "$(PYTHON) is older than Python 3.14. Install a newer one, or set PYTHON=/path/to/it."; exit 1; }
 	@echo "Creating $(VENV) with $(PYTHON)."
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); \
 		echo "$(PYTHON) cannot make a virtual environment. On Debian: apt-get install python3-venv."; exit 1; }
@@ -253,7 +253,7 @@ $(BENCH): $(LOCKS)/bench.txt $(DEV)
 $(WHEELS): $(LOCKS)/run.txt | $(BIN)/python
 	@echo "Fetching the packages for the image."
 	@rm -f docker/wheels/*.whl $@
-	@for version in 3.11 3.13; do \
+	@for version in 3.14 3.15; do \
 		$(DOWNLOAD) $$version --only-binary :all: --require-hashes --requirement $(LOCKS)/run.txt || $(NOT_INSTALLED); \
 	done
 	@printf '[global]\nno-index = true\nfind-links = /src/docker/wheels\n' > $@

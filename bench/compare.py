@@ -2,7 +2,7 @@
 
     python -m bench.compare COMMIT [--only write] [--rounds 9] [--seconds 1]     (`make bench-compare BASE=commit`)
     python -m bench.compare COMMIT --stream                                      uses the loads of `make bench-peers`
-    python -m bench.compare HEAD --python /usr/bin/python3.11                    compares two Python versions
+    python -m bench.compare HEAD --python python3.15                             compares two Python versions
 
 Both three-node clusters run on this host and receive the same load alternately. The order is reversed every round.
 Each ratio is this checkout divided by the other commit. Processor time is the total of all three nodes per

@@ -30,7 +30,7 @@ def seconds_used(processes: Iterable[int]) -> float:
 def _seconds(thread: Path) -> float:
     try:
         return int((thread / "schedstat").read_text().split()[0]) / 1e9
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         # The thread has just exited.
         return 0.0
 

@@ -21,7 +21,7 @@ def is_ready(port: int, host: str = "127.0.0.1") -> bool:
             response = connection.getresponse()
             response.read()
             return response.status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
 
 

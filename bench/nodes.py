@@ -52,7 +52,7 @@ class Nodes:
         return [node and node.process for node in map(self._nodes.get, range(len(self.ids)))]
 
     @contextmanager
-    def running(self) -> Iterator["Nodes"]:
+    def running(self) -> Iterator[Nodes]:
         """Starts all nodes, waits until they are ready, and kills them on exit."""
         try:
             self.start_all()

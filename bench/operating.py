@@ -73,7 +73,7 @@ def memory_mib(process: int, field: str) -> float:
     """Returns a field of /proc/PID/status, such as VmRSS. Returns 0 if the process has ended."""
     try:
         found = re.search(rf"{field}:\s+(\d+) kB", Path(f"/proc/{process}/status").read_text())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0.0
     return int(found[1]) / 1024 if found else 0.0
 

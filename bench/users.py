@@ -105,7 +105,7 @@ class _Connection(User, asyncio.Protocol):
         self._answer_length = answer_length
         self._buffer = b""
 
-    def itself(self) -> "_Connection":
+    def itself(self) -> _Connection:
         """Protocol factory for `loop.create_connection`."""
         return self
 

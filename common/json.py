@@ -8,8 +8,8 @@ import msgspec
 #: Encodes any value, including structs. `msgspec.Raw` is copied unchanged.
 encode = msgspec.json.Encoder().encode
 
-#: Maximum nesting depth, chosen so that every client can parse a stored value. Python 3.14 parses hundreds of
-#: thousands of levels, but Python 3.11 parses fewer than a thousand.
+#: Maximum nesting depth, chosen so that every client can parse a stored value. Python parses hundreds of
+#: thousands of levels, but many other JSON parsers stop at about a thousand.
 LEVELS_MAX = 900
 
 _AS_LISTS = bytes.maketrans(b"{}", b"[]")

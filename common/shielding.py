@@ -1,15 +1,12 @@
 """Protects a shared future or a task from the cancellation of one of its waiters."""
 
 import asyncio
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 
-def shield(inner: asyncio.Future[Result]) -> asyncio.Future[Result]:
+def shield[Result](inner: asyncio.Future[Result]) -> asyncio.Future[Result]:
     """Returns a future with the outcome of `inner`. Cancelling it does not affect `inner`.
 
-    Use this function instead of `asyncio.shield`. Since Python 3.14, that one logs a traceback if `inner` fails after
+    Use this function instead of `asyncio.shield`. That one logs a traceback if `inner` fails after
     the waiter has left, even if the owner of `inner` handles the exception.
     """
     if inner.done():

@@ -9,12 +9,10 @@ import queue
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
-
-Item = TypeVar("Item")
+from typing import Any, Protocol
 
 
-class Queue(Protocol[Item]):
+class Queue[Item](Protocol):
     """The subset of `queue.Queue` that nodes use."""
 
     def put(self, item: Item, /) -> None:

@@ -135,7 +135,7 @@ class Packed:
         except self._ERRORS:
             return None
 
-    def items(self) -> Iterator["Packed"]:
+    def items(self) -> Iterator[Packed]:
         """Yields the items of an array. The first item that is truncated or malformed is the last one yielded."""
         reader = self._reader()
         with suppress(*self._ERRORS):
@@ -143,7 +143,7 @@ class Packed:
                 yield Packed(self._data[reader.tell() :])
                 reader.skip()
 
-    def item(self, position: int) -> "Packed":
+    def item(self, position: int) -> Packed:
         """Returns one item of an array, or a value without data if that item is missing."""
         return next(islice(self.items(), position, None), Packed(b""))
 

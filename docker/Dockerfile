@@ -1,9 +1,9 @@
 # All nodes use this image. Environment variables configure each container.
 #
 # The base image is an argument, for hosts that cannot pull the default image. It must be Debian or similar, and have
-# Python 3.11 or newer with venv:
+# Python 3.14 or 3.15 with venv:
 #     docker build -f docker/Dockerfile --build-arg MUFAKAT_BASE_IMAGE=my-debian -t mufakat:local .
-ARG MUFAKAT_BASE_IMAGE=python:3.13-slim
+ARG MUFAKAT_BASE_IMAGE=python:3.14-slim
 
 # Build stage. Only /opt/mufakat is copied to the final image, without pip, its configuration or the sources.
 FROM ${MUFAKAT_BASE_IMAGE} AS build
@@ -20,12 +20,11 @@ COPY docker/wheels /src/docker/wheels/
 COPY release/requirements/run.txt /src/release/requirements/
 RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirement /src/release/requirements/run.txt
 
-# A node needs neither the build tools nor the 17 MB of generated sources in the wheel of lupa. The `venv` of
-# Python 3.11 also installs setuptools.
+# A node needs neither the build tools nor the 17 MB of generated sources in the wheel of lupa.
 COPY . /src/
 RUN /opt/mufakat/bin/pip install --no-index --no-deps --no-build-isolation /src \
     && /opt/mufakat/bin/pip uninstall --quiet --yes \
-        editables hatchling packaging pathspec pluggy tomlkit trove-classifiers setuptools pip \
+        editables hatchling packaging pathspec pluggy tomlkit trove-classifiers pip \
     && find /opt/mufakat -type f \( -name '*.c' -o -name '*.pyx' \) -delete
 
 

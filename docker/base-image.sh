@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a base image for docker/Dockerfile from Debian packages, for hosts that cannot pull python:3.13-slim:
+# Builds a base image for docker/Dockerfile from Debian packages, for hosts that cannot pull python:3.14-slim:
 #
 #     docker/base-image.sh [NAME]          (`make base-image`)
 #
@@ -7,7 +7,8 @@
 # configuration is not copied into the image.
 set -euo pipefail
 name=${1:-mufakat-base:local}
-release=trixie
+# The first release of Debian that has Python 3.14.
+release=forky
 
 fail() { echo "$1" >&2; exit 1; }
 command -v mmdebstrap > /dev/null || fail "mmdebstrap is missing. On Debian: apt-get install mmdebstrap."

@@ -13,7 +13,7 @@ services:
       context: ..
       dockerfile: docker/Dockerfile
       args:
-        MUFAKAT_BASE_IMAGE: ${MUFAKAT_BASE_IMAGE:-python:3.13-slim}
+        MUFAKAT_BASE_IMAGE: ${MUFAKAT_BASE_IMAGE:-python:3.14-slim}
         MUFAKAT_VERSION: ${MUFAKAT_VERSION:-}
         MUFAKAT_REVISION: ${MUFAKAT_REVISION:-unknown}
         MUFAKAT_SOURCE: ${MUFAKAT_SOURCE:-unknown}

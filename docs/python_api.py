@@ -143,7 +143,8 @@ def _code(file: Path, expression: ast.expr | None) -> str:
                 return "..."
         return word[0]
 
-    return re.sub(r"'.*?'|\w+", replaced, ast.unparse(expression)).replace("'", '"') if expression else ""
+    text = ast.unparse(expression).removeprefix("builtins.") if expression else ""
+    return re.sub(r"'.*?'|\w+", replaced, text).replace("'", '"')
 
 
 def _variable(file: Path, name: str, annotation: ast.expr | None, default: ast.expr | None = None) -> str:

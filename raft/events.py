@@ -5,15 +5,13 @@ A topic declares the type of its events' bodies, so the type checker compares ea
 """
 
 from collections.abc import Iterator
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from .core.types import Configuration, NodeId, SnapshotMeta
 from .errors import RaftError
 
-Body = TypeVar("Body")
 
-
-class Topic(str, Generic[Body]):
+class Topic[Body](str):
     """The name of one kind of event. Topics with the same name are equal."""
 
     __slots__ = ()
@@ -23,7 +21,7 @@ class Events(Protocol):
     """A list of `(topic, body)` pairs. At run time it is a plain list, because a class with its own `append` would
     add a Python call to each event."""
 
-    def append(self, event: tuple[Topic[Body], Body], /) -> None: ...
+    def append[Body](self, event: tuple[Topic[Body], Body], /) -> None: ...
     def __getitem__(self, position: int, /) -> tuple[Topic[Any], Any]: ...
     def __iter__(self) -> Iterator[tuple[Topic[Any], Any]]: ...
     def __len__(self) -> int: ...

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from .config import NodeConfig
 from .core.types import Configuration, Index, NodeId, Term
 from .errors import RaftError
-from .events import Body, Topic
+from .events import Topic
 from .reporting.status import NodeStatus
 from .requests.deadlines import Extension
 from .state_machine import StateMachineT
@@ -131,7 +131,7 @@ class RaftReplica(Protocol[StateMachineT]):
 
     # Events
 
-    def subscribe(self, topic: Topic[Body], callback: Callable[[Body], None]) -> Callable[[], None]:
+    def subscribe[Body](self, topic: Topic[Body], callback: Callable[[Body], None]) -> Callable[[], None]:
         """Calls `callback` with each event of `topic`, from the state machine or from `raft.events`. Returns a
         function that unsubscribes."""
 

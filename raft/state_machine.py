@@ -10,10 +10,9 @@ itself, and needs no message from the leader.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from msgspec import Struct
-from typing_extensions import TypeVar
 
 from .core.types import Index
 from .events import Events
@@ -131,4 +130,5 @@ class StateMachine(ABC):
         self.begins = self.version = VERSION_0
 
 
+#: The syntax for type parameters cannot declare covariance, so this is a `TypeVar`.
 StateMachineT = TypeVar("StateMachineT", bound=StateMachine, default=StateMachine, covariant=True)

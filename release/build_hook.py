@@ -24,7 +24,7 @@ def wheel_files(root: Path) -> dict[str, bytes]:
 
 def editable_files(root: Path) -> dict[str, bytes]:
     """Returns the files through which an editable installation finds the clone `root`."""
-    # The line is ASCII, because Python reads a `.pth` file in the encoding of the locale.
+    # The line is ASCII, so that it does not depend on the encoding of the locale.
     line = f"import {FINDER}; {FINDER}.install({str(root)!a})\n"
     return {PTH_FILE: line.encode(), f"{FINDER}.py": (root / "release" / "editable_finder.py").read_bytes()}
 

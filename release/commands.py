@@ -71,7 +71,7 @@ def uninterrupted() -> Iterator[None]:
 @contextmanager
 def _started(
     command: tuple[str | Path, ...], cwd: Path, environ: dict[str, str], output: int | None
-) -> Iterator["subprocess.Popen[str]"]:
+) -> Iterator[subprocess.Popen[str]]:
     inherited = {
         name: text
         for name, text in os.environ.items()
@@ -100,7 +100,7 @@ def _started(
             raise
 
 
-def _stop(process: "subprocess.Popen[str]") -> None:
+def _stop(process: subprocess.Popen[str]) -> None:
     """Interrupts the program and its children as Ctrl-C would. Kills them if the program does not end in time."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGINT)

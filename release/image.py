@@ -13,7 +13,7 @@ from release.commands import ReleaseError, run, try_run, uninterrupted
 from release.repository import Plan
 
 BASE_VARIABLE = "MUFAKAT_BASE_IMAGE"
-BASE_DEFAULT = "python:3.13-slim"
+BASE_DEFAULT = "python:3.14-slim"
 #: The image that `make base-image` builds from Debian's packages.
 BASE_LOCAL = "mufakat-base:local"
 #: The target of make that downloads the dependencies for a build without access to PyPI.

@@ -27,7 +27,7 @@ def step(what: str) -> Iterator[None]:
 def table(rows: Sequence[Sequence[str]]) -> str:
     """Returns indented lines with aligned columns."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join("  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    return "\n".join("  " + "  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows)
 
 
 def write_checksums(folder: Path) -> None:

@@ -30,7 +30,7 @@ def marked_tests(*arguments: str) -> Command:
     return (*module("pytest --numprocesses auto --dist loadgroup --tier nightly"), *arguments)
 
 
-def with_dependencies(name: str, *, resolution: str, python: str) -> list[Command]:
+def with_dependencies(name: str, *, resolution: str) -> list[Command]:
     """Runs the main tests and those of all workers with other versions of the packages that users install."""
     venv = f"build/{name}"
     adapters = [f"tests/library/frameworks/test_{name}.py" for name in ("celery", "taskiq")]
@@ -39,7 +39,7 @@ def with_dependencies(name: str, *, resolution: str, python: str) -> list[Comman
     sdks = "opentelemetry-sdk>=1.27 sentry-sdk>=2.20"
     wanted = f"-r pyproject.toml -r clients/python/pyproject.toml --extra {extras} {sdks}"
     return [
-        make(f"PYTHON={python} VENV={venv} {venv}/.installed-test"),
+        make(f"VENV={venv} {venv}/.installed-test"),
         module(f"uv pip install --python {venv} --upgrade --only-binary :all: --resolution {resolution} {wanted}"),
         make(f"VENV={venv} test"),
         (f"{venv}/bin/python", "-m", "pytest", "tests/library/workers", *adapters),
@@ -82,8 +82,8 @@ PARTS: dict[str, Sequence[Command]] = {
     "kubernetes-data": [(*make("test-kubernetes"), "ONLY=test_backups or test_volumes")],
     "kubernetes-moves": [(*make("test-kubernetes"), "ONLY=not (test_changes or test_backups or test_volumes)")],
     "redis": [make("test-redis")],
-    "oldest": with_dependencies("oldest", resolution="lowest-direct", python="python3.11"),
-    "newest": with_dependencies("newest", resolution="highest", python=sys.executable),
+    "oldest": with_dependencies("oldest", resolution="lowest-direct"),
+    "newest": with_dependencies("newest", resolution="highest"),
 }
 
 

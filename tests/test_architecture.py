@@ -274,9 +274,6 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
     "one module imports msgpack": (modules_in(*PACKAGES, but=("common.wire",)), is_in("msgpack"), names),
     # Reading a pickle runs code.
     "nothing is unpickled": (modules_in(*PACKAGES), is_in("pickle", "marshal", "shelve", "dill"), names),
-    # Before Python 3.12, `wait_for` swallows a cancellation that arrives as the wait completes. A loop around it
-    # then never ends. `asyncio.timeout` does not have this bug.
-    "no wait loses its cancellation": (modules_in(*PACKAGES), is_in("asyncio.wait_for"), names),
     # See common/shielding.py.
     "no abandoned task logs a handled error": (list(all_modules()), is_in("asyncio.shield"), names),
     "the client library does not import the server": (list(all_modules().keys() - modules().keys()), is_ours, names),
@@ -512,8 +509,9 @@ def test_services_use_only_the_interface_of_a_replica():
 
 def test_third_party_imports_are_declared_in_pyproject():
     declared = (ROOT / "pyproject.toml").read_text("utf-8").replace("-", "_")
-    #: aiohttp installs the first two, and its headers use their types. `mufakat` installs the third.
-    brought_along = {"multidict", "yarl", "mufakat_cli"}
+    #: aiohttp installs the first two, and its headers use their types. `mufakat` installs the third, and
+    #: python-neo-lzf the last.
+    brought_along = {"multidict", "yarl", "mufakat_cli", "lzf"}
 
     used = {name.split(".")[0] for module in modules() for name in names(module, types=False)}
     foreign = used - set(PACKAGES) - sys.stdlib_module_names - brought_along

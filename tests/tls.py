@@ -36,7 +36,7 @@ class Authority:
         Path(files.cert).write_bytes(b"".join(each.bytes() for each in made.cert_chain_pems))
         return files
 
-    def intermediate(self, folder: Path) -> "Authority":
+    def intermediate(self, folder: Path) -> Authority:
         """Returns an authority that this one has signed. Its CA file has only its own certificate."""
         return Authority(folder, self._trusted.create_child_ca())
 

@@ -16,7 +16,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 40
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7
         with:
@@ -25,17 +25,16 @@ jobs:
       # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
       - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs .ci/run
 
-  # The job above uses Python 3.11. These run the main tests as a newcomer does: without root or optional programs.
+  # The job above runs as root. These run the main tests as a newcomer does: without root or optional programs.
   platforms:
     strategy:
       fail-fast: false
       matrix:
         include:
-          - { os: ubuntu-24.04, python: "3.13" }
           - { os: ubuntu-24.04, python: "3.14" }
           - { os: ubuntu-24.04, python: "3.15" }
-          - { os: macos-15, python: "3.13" }
-          - { os: macos-15-intel, python: "3.11" }
+          - { os: macos-15, python: "3.15" }
+          - { os: macos-15-intel, python: "3.14" }
     runs-on: ${{ matrix.os }}
     timeout-minutes: 20
     steps:

@@ -32,7 +32,7 @@ def memory_peaks(processes: Callable[[], Processes]) -> Iterator[list[float]]:
         is_last = False
         while not is_last:
             is_last = ended.wait(_SAMPLE_SECONDS)
-            peaks[:] = map(max, peaks, anonymous_mib(processes()))
+            peaks[:] = map(max, peaks, anonymous_mib(processes()), strict=False)
 
     thread = threading.Thread(target=sample, name="sample the memory")
     thread.start()

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from statistics import median
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bench.busy import situations
 from bench.busy.clusters import Cluster, EtcdCluster, MufakatCluster, QueueCluster, SharingCluster, etcd, mufakat
@@ -30,7 +30,6 @@ FROZEN_MS_MAX = 1_500
 #: The cache cannot know that a node is dead, so it also waits until that node's read lease has ended.
 CACHE_KILLED_MEDIAN_MS_MAX = 350
 
-Result = TypeVar("Result")
 Start = Callable[[], AbstractContextManager[Cluster]]
 Situation = Callable[[Cluster, float], Coroutine[None, None, Outcome]]
 
@@ -42,7 +41,9 @@ class Row(NamedTuple):
     is_met: bool
 
 
-def _alternate(title: str, runs: int, measure: Callable[[Cluster], Result], *starts: Start) -> list[list[Result]]:
+def _alternate[Result](
+    title: str, runs: int, measure: Callable[[Cluster], Result], *starts: Start
+) -> list[list[Result]]:
     """Returns the results of each kind of cluster."""
     print(f"Measuring: {title}.", flush=True)
     results: list[list[Result]] = [[] for _ in starts]

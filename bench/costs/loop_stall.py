@@ -40,7 +40,7 @@ class Rounds:
         self.longest, self.most = 0.0, 0
         self._run = Process._round
 
-    def __enter__(self) -> "Rounds":
+    def __enter__(self) -> Rounds:
         def measured(process: Process) -> None:
             ready, began = len(process._ready), time.process_time()
             self._run(process)

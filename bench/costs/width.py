@@ -12,7 +12,6 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import mufakat
 from bench.costs import sets
@@ -23,8 +22,6 @@ from bench.nodes import Nodes
 from bench.program import run_program
 from bench.systems import LOCK_ACQUIRE
 from bench.systems.mufakat import free_addresses, leader_first
-
-Result = TypeVar("Result")
 
 #: Items are added in steps of this size, as in a service that grows.
 STEP = 250
@@ -46,7 +43,7 @@ def pids(nodes: Nodes) -> list[int]:
     return [process.pid for process in nodes.processes if process is not None]
 
 
-async def in_steps(count: int, add: Callable[[str], Awaitable[Result]]) -> list[Result]:
+async def in_steps[Result](count: int, add: Callable[[str], Awaitable[Result]]) -> list[Result]:
     names = [f"customer{number}" for number in range(count)]
     results: list[Result] = []
     for first in range(0, count, STEP):

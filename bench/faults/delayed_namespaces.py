@@ -24,7 +24,7 @@ class SlowNetworks(Networks):
         self._switches: list[subprocess.Popen[bytes]] = []
         self._cables: list[subprocess.Popen[bytes]] = []
 
-    def __enter__(self) -> "SlowNetworks":
+    def __enter__(self) -> SlowNetworks:
         missing = [name for name in ("vde_switch", "wirefilter") if shutil.which(name) is None]
         if missing:
             raise NoNamespaces(f"there is no {missing[0]}; on Debian: apt-get install vde-switch vde-wirefilter")
@@ -83,7 +83,7 @@ class SlowNetworks(Networks):
     def _socket(self, number: int) -> str:
         return str(Path(self._folder.name) / str(number))
 
-    def _run(self, *command: str) -> "subprocess.Popen[bytes]":
+    def _run(self, *command: str) -> subprocess.Popen[bytes]:
         """Starts a VDE program. Its standard input stays open, because the program exits at end of input."""
         return subprocess.Popen(
             ["ip", "netns", "exec", self.bridge, *command],
@@ -92,7 +92,7 @@ class SlowNetworks(Networks):
             stderr=subprocess.DEVNULL,
         )
 
-    def _end(self, processes: "list[subprocess.Popen[bytes]]") -> None:
+    def _end(self, processes: list[subprocess.Popen[bytes]]) -> None:
         for process in processes:
             process.kill()
             process.communicate()

@@ -33,7 +33,7 @@ class DelayingProxy:
         self._one_way_s[self._routes[number]] = milliseconds / 2000
 
     @contextmanager
-    def running(self) -> Iterator["DelayingProxy"]:
+    def running(self) -> Iterator[DelayingProxy]:
         """Runs the proxy in a thread."""
         stop: Future[None] = Future()
         with ThreadPoolExecutor(1) as pool:
@@ -52,8 +52,7 @@ class DelayingProxy:
             await asyncio.wrap_future(stop)
 
     async def _connect(self, to: Route, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # Python 3.11 logs an error if the task of a connection ends as cancelled.
-        with closing(writer), suppress(OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
+        with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
             head = await reader.readuntil(b"\r\n\r\n")
             lines = head.decode("latin-1").lower().splitlines()
             ends = [each for each in self._routes if each == to or each.header.lower() in lines]

@@ -30,7 +30,7 @@ class Networks:
         self.hosts = tuple(f"{self._subnet}.{number}" for number in range(1, count + 1))
         self._cut: set[tuple[int, int]] = set()
 
-    def __enter__(self) -> "Networks":
+    def __enter__(self) -> Networks:
         if os.geteuid() != 0 or shutil.which("ip") is None:
             raise NoNamespaces("network namespaces need root and the command `ip` of iproute2")
         try:

@@ -11,7 +11,7 @@ from importlib.metadata import version
 from pathlib import Path
 from statistics import median, quantiles
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any
 
 from redis.utils import HIREDIS_AVAILABLE
 
@@ -28,8 +28,6 @@ from bench.systems.programs import running
 from bench.systems.rabbitmq import RabbitMQ
 from bench.systems.redis import Redis
 from bench.users import Address
-
-System = TypeVar("System")
 
 NODES = 3
 LIBRARY, REDIS_PY = CLIENTS = ("mufakat", "redis-py")
@@ -214,7 +212,7 @@ def _run_jobs(url: str, queues: Queues, seconds: float, checkout: Path) -> dict[
     return figures
 
 
-def _alternating(systems: Sequence[System], rounds: int) -> Iterator[System]:
+def _alternating[System](systems: Sequence[System], rounds: int) -> Iterator[System]:
     for each in range(rounds):
         for system in reversed(systems) if each % 2 else systems:
             print(f"  run {each + 1} of {rounds}: {system}", flush=True)

@@ -72,7 +72,7 @@ def published(value: bytes) -> bytes:
     return b"".join(marshal(frame, 1) for frame in frames)
 
 
-def confirmed(messages: bytes, numbers: Sequence[int]) -> Generator[bytes, bytes, None]:
+def confirmed(messages: bytes, numbers: Sequence[int]) -> Generator[bytes, bytes]:
     """Publishes messages and waits until all are confirmed. One confirm may cover several messages."""
     waiting = set(numbers)
     while waiting:

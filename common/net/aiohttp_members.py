@@ -37,7 +37,7 @@ def check_aiohttp() -> None:
     for path, names in MEMBERS.items():
         try:
             owner = resolve_name(path)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             owner = object
         missing += [f"{path}.{name}" for name in names if not has_member(owner, name)]
     if missing:

@@ -2,7 +2,7 @@
 
 from asyncio import get_running_loop
 from collections import Counter
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ..settings.parsers import join_address
 from ..settings.tokens import Token
@@ -74,10 +74,7 @@ class OpenConnection(Protocol):
     def abort(self) -> None: ...
 
 
-Connection = TypeVar("Connection", bound=OpenConnection)
-
-
-class ConnectionTable(dict[Connection, str]):
+class ConnectionTable[Connection: OpenConnection](dict[Connection, str]):
     """The open connections of a listener, each with its key for the per-address limit.
 
     A *quiet* connection has no transfer and no recent request, so the periodic check can skip it. It must call

@@ -81,7 +81,7 @@ class HttpConnection(RequestHandler):
         server: web.Server,
         limits: Limits,
         count_refused: Callable[[str], None],
-        on_active: Callable[["HttpConnection"], None],
+        on_active: Callable[[HttpConnection], None],
         find: Find | None,
         **options: Any,
     ) -> None:

@@ -8,7 +8,7 @@ import select
 from collections.abc import Callable, Mapping
 from functools import cache
 from math import isfinite
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -44,8 +44,6 @@ BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 _json_spellings = {"application/json", JSON_CONTENT_TYPE}
 _JSON_SPELLINGS_MAX = 64
 
-Body = TypeVar("Body", bound=msgspec.Struct)
-
 
 def json_response(value: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
     """Returns `value` as a JSON response. `msgspec.Raw` values are copied unchanged and must be valid JSON."""
@@ -62,7 +60,7 @@ def encoded_response(body: bytes) -> web.Response:
     return web.Response(body=body + JSON_END, headers=_JSON_HEADERS)
 
 
-async def read_body(request: web.Request, kind: type[Body], budget: LoopBudget) -> Body:
+async def read_body[Body: msgspec.Struct](request: web.Request, kind: type[Body], budget: LoopBudget) -> Body:
     """Reads the JSON body and decodes it as the struct `kind`. Decoding a large body may be delayed, because `budget`
     limits the bytes decoded per event loop iteration.
 
@@ -84,7 +82,7 @@ def check_no_query(request: web.Request) -> None:
         raise bad_request(f"The parameter `{pairs[0][0][:60]}` is in the URL; send it in the JSON body instead.")
 
 
-def body_as(kind: type[Body], body: bytes, headers: Mapping[str, str]) -> Body:
+def body_as[Body: msgspec.Struct](kind: type[Body], body: bytes, headers: Mapping[str, str]) -> Body:
     """Like `read_body`, for a body that was already received."""
     if not body:
         return _empty(kind)
@@ -98,7 +96,7 @@ def body_as(kind: type[Body], body: bytes, headers: Mapping[str, str]) -> Body:
     return decode_body(body, kind)
 
 
-def decode_body(body: bytes, kind: type[Body]) -> Body:
+def decode_body[Body: msgspec.Struct](body: bytes, kind: type[Body]) -> Body:
     """Decodes JSON as the struct `kind`.
 
     Raises:
@@ -116,12 +114,12 @@ def decode_body(body: bytes, kind: type[Body]) -> Body:
         raise bad_request(describe_decode_error(error, kind, text=body)) from error
 
 
-def read_query(request: web.Request, kind: type[Body]) -> Body:
+def read_query[Body: msgspec.Struct](request: web.Request, kind: type[Body]) -> Body:
     """Decodes the query parameters of the request. See `query_as`."""
     return query_as(kind, request.rel_url.raw_query_string)
 
 
-def query_as(kind: type[Body], query: str) -> Body:
+def query_as[Body: msgspec.Struct](kind: type[Body], query: str) -> Body:
     """Decodes a query string as the struct `kind`, whose fields are strings, numbers, booleans or lists of them.
     The parameter for a list field may be repeated.
 
@@ -182,11 +180,11 @@ def has_hung_up(client: web.BaseRequest | RequestHandler, ask: Callable[[Any], b
 
 
 @cache
-def _decoder(kind: type[Body]) -> msgspec.json.Decoder[Body]:
+def _decoder[Body: msgspec.Struct](kind: type[Body]) -> msgspec.json.Decoder[Body]:
     return msgspec.json.Decoder(kind)
 
 
-def _empty(kind: type[Body]) -> Body:
+def _empty[Body: msgspec.Struct](kind: type[Body]) -> Body:
     try:
         read: Body = _decoder(kind).decode(b"{}")
         return read

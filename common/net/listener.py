@@ -74,7 +74,7 @@ class ListenerRunner(web.AppRunner):
     def open_connections(self) -> Collection[HttpConnection]:
         return self.server.open_connections if isinstance(self.server, Listener) else ()
 
-    async def _make_server(self) -> "Listener":
+    async def _make_server(self) -> Listener:
         made = await super()._make_server()
         return Listener(made, self._limits, self._count_refused, self._find)
 

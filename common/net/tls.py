@@ -19,7 +19,7 @@ HANDSHAKE_ROUNDS_MAX = 8
 #: OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the `ssl` module does not define.
 _IGNORE_TIME = ssl.VerifyFlags(0x200000)
 _NOTHING = ssl.VerifyFlags(0)
-#: With this flag, a chain may end at an intermediate CA of the CA file. Only Python 3.13 and later set it by default.
+#: With this flag, a chain may end at an intermediate CA of the CA file. It is set by default.
 _PARTIAL = ssl.VERIFY_X509_PARTIAL_CHAIN
 #: The fix for each of OpenSSL's X509_V_ERR codes that another CA file would not solve.
 _ADVICE = {
@@ -163,10 +163,8 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
         client = ssl.create_default_context(cafile=files.ca or None)
     # Debian's Python leaves the minimum version to the system configuration, and Debian 13 sets none.
     server.minimum_version = client.minimum_version = ssl.TLSVersion.TLSv1_2
-    server.verify_flags |= _PARTIAL
-    client.verify_flags |= _PARTIAL
     if files.ca:
-        # Strict mode (default since Python 3.13) rejects a CA from `openssl req -x509`, which lacks a key usage.
+        # The default strict mode rejects a CA from `openssl req -x509`, which lacks a key usage.
         server.verify_flags &= ~ssl.VERIFY_X509_STRICT
         client.verify_flags &= ~ssl.VERIFY_X509_STRICT
     _load_chain(server, files)
@@ -260,7 +258,7 @@ def _test_handshake(
         raise TlsError("cert", f"{name} is not a valid name for a certificate: {error}") from error
     finally:
         server.verify_flags, client.verify_flags, client.check_hostname = before
-    # The public method of this name needs Python 3.13, and does not decode the certificates.
+    # The public method of this name does not decode the certificates.
     chain = [each.get_info() for each in cast(Any, sides[0])._sslobj.get_verified_chain()]
     if name and name.lower() not in names_of(chain[0]):
         raise TlsError("cert", f"{files.cert} must contain the exact name {name}; a wildcard is not enough")

@@ -78,7 +78,7 @@ class TlsPort:
     @classmethod
     async def open(
         cls, listener: PortListener, host: str, port: int, tls: Tls, *, backlog: int, is_plain_served: bool = False
-    ) -> "TlsPort":
+    ) -> TlsPort:
         """Listens on all addresses of `host`.
 
         Args:

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import AnyStr, TypeVar
+from typing import AnyStr
 
 from .parsers import parse_list
 
@@ -33,7 +33,6 @@ ALL_NAMES: Prefixes = ("",)
 #: The form of a default name. The group is the role.
 DEFAULT_NAME = re.compile(rf"({'|'.join(ROLES)})(?:-[0-9]+)?")
 
-Row = TypeVar("Row")
 
 _KEYS = ("token", "name", "prefix")
 #: In a prefix, these characters show a mistake: a pattern, quotes, a wrong separator or a wrong encoding.
@@ -100,14 +99,14 @@ class Tokens:
         return current is not None and (current.role, current.prefixes) == (token.role, token.prefixes)
 
 
-def narrowed(prefixes: tuple[AnyStr, ...], wanted: AnyStr) -> tuple[AnyStr, ...]:
+def narrowed[AnyStr: (bytes, str)](prefixes: tuple[AnyStr, ...], wanted: AnyStr) -> tuple[AnyStr, ...]:
     """Restricts `prefixes` to names that begin with `wanted`: ("a:", "b:") and "a:x" give ("a:x",)."""
     if wanted.startswith(prefixes):
         return (wanted,)
     return tuple(prefix for prefix in prefixes if prefix.startswith(wanted))
 
 
-def page_in(prefixes: Prefixes, page: Callable[[str, str, int], list[Row]], after: str, count: int) -> list[Row]:
+def page_in[Row](prefixes: Prefixes, page: Callable[[str, str, int], list[Row]], after: str, count: int) -> list[Row]:
     """Returns the first `count` rows after the name `after`. Calls `page(prefix, after, count)` for each prefix."""
     rows: list[Row] = []
     for prefix in prefixes:

@@ -9,9 +9,6 @@ PART_MASK]` or `parts.get(number >> PART_BITS)`.
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import Generic, TypeVar
-
-Value = TypeVar("Value")
 
 #: Selects a part of a `TextDict` from the hash of a key. There are 256 parts.
 PART_MASK = 0xFF
@@ -21,7 +18,7 @@ SMALL_MAX = 4096
 PART_BITS = 12
 
 
-class TextDict(Generic[Value]):
+class TextDict[Value]:
     """An unordered dict with string keys.
 
     Args:
@@ -35,7 +32,7 @@ class TextDict(Generic[Value]):
         self._mask = 0 if starts_small else PART_MASK
         self.parts: list[dict[str, Value]] = [{}] if starts_small else [{} for _ in range(PART_MASK + 1)]
 
-    def copy(self) -> "TextDict[Value]":
+    def copy(self) -> TextDict[Value]:
         """Returns a shallow copy. A million items take about 20 ms."""
         clone: TextDict[Value] = TextDict(starts_small=True)
         clone._mask, clone.parts = self._mask, [part.copy() for part in self.parts]
@@ -73,7 +70,7 @@ class TextDict(Generic[Value]):
         return parts
 
 
-class NumberDict(Generic[Value]):
+class NumberDict[Value]:
     """A dict with integer keys. If keys are inserted in ascending order, iteration is in key order.
 
     Copying is fast, because the parts are shared and copied on write.
@@ -87,7 +84,7 @@ class NumberDict(Generic[Value]):
         #: Indexes of the parts that may be shared with a copy. They must be copied before a write.
         self.shared: set[int] = set()
 
-    def copy(self) -> "NumberDict[Value]":
+    def copy(self) -> NumberDict[Value]:
         clone: NumberDict[Value] = NumberDict()
         clone.parts = self.parts.copy()
         self.shared = set(self.parts)

@@ -7,9 +7,7 @@ all runs at the same items, and merges the pieces between two cuts. Other thread
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, pairwise
-from typing import Any, TypeVar
-
-Item = TypeVar("Item")
+from typing import Any
 
 #: Items per run. Sorting one run takes a few milliseconds.
 RUN_MAX = 4096
@@ -17,7 +15,7 @@ RUN_MAX = 4096
 SAMPLE_STEP = 64
 
 
-def sorted_in_parts(items: Sequence[Item], *, key: Callable[[Item], Any] | None = None) -> Iterator[list[Item]]:
+def sorted_in_parts[Item](items: Sequence[Item], *, key: Callable[[Item], Any] | None = None) -> Iterator[list[Item]]:
     """Yields the items in sorted order, as non-empty lists of about `RUN_MAX` items. The keys must be distinct."""
     key_of: Callable[[Any], Any] = key or (lambda item: item)
     runs: list[list[Any]] = [sorted(items[at : at + RUN_MAX], key=key) for at in range(0, len(items), RUN_MAX)]

@@ -1,11 +1,7 @@
 """Maps prefixes to values, and finds the values of all prefixes of a name."""
 
-from typing import Generic, TypeVar
 
-Value = TypeVar("Value")
-
-
-class PrefixTable(Generic[Value]):
+class PrefixTable[Value]:
     """A lookup costs one step for each different length of the prefixes, however many prefixes there are."""
 
     def __init__(self) -> None:

@@ -6,14 +6,12 @@ tombstones and no deferred cleanup. So results depend only on the current items,
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Sequence
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 
 class Ordered(Protocol):
     def __lt__(self, other: Any, /) -> bool: ...
 
-
-Item = TypeVar("Item", bound=Ordered)
 
 #: A chunk that grows beyond this size is split.
 CHUNK_MAX = 1024
@@ -21,7 +19,7 @@ CHUNK_MAX = 1024
 BULK_REMOVE_MIN = 32
 
 
-class SortedSet(Generic[Item]):
+class SortedSet[Item: Ordered]:
     __slots__ = ("_chunks", "_lasts", "_length")
 
     def __init__(self, items: Sequence[Item] = ()) -> None:
@@ -161,7 +159,7 @@ class SortedSet(Generic[Item]):
         for number in range(index + 1, len(self._chunks)):
             yield from self._chunks[number]
 
-    def begins_with(self: "SortedSet[str]", prefix: str, after: str = "") -> Iterator[str]:
+    def begins_with(self: SortedSet[str], prefix: str, after: str = "") -> Iterator[str]:
         """Yields the strings greater than `after` that start with `prefix`. Do not modify the set while iterating."""
         if after < prefix:
             if prefix in self:

@@ -15,7 +15,7 @@ class SchedulerCounts(NamedTuple):
     #: Number of times that the control group or one of its parents has reached its CPU limit.
     throttled: int | None = None
 
-    def since(self, earlier: "SchedulerCounts") -> "SchedulerCounts":
+    def since(self, earlier: SchedulerCounts) -> SchedulerCounts:
         pairs = zip(self, earlier, strict=True)
         return SchedulerCounts(*(None if now is None or then is None else max(0, now - then) for now, then in pairs))
 

@@ -53,7 +53,7 @@ def raise_limit() -> int:
             break
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        except (ValueError, OSError):
+        except ValueError, OSError:
             continue
         soft = wanted
     return DESCRIPTORS_MAX if soft == resource.RLIM_INFINITY else soft

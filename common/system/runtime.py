@@ -13,7 +13,7 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine
 from time import perf_counter
-from typing import Any, TypeVar
+from typing import Any
 
 from ..telemetry.logs import SparseLog, get_logger
 from ..timers import aligned
@@ -35,13 +35,12 @@ _M_ARENA_MAX = -8
 #: The process or the host has run out of file descriptors.
 DESCRIPTOR_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE})
 
-Result = TypeVar("Result")
 
 log = get_logger("common.runtime")
 sparse_log = SparseLog(log)
 
 
-def run(main: Coroutine[Any, Any, Result]) -> Result:
+def run[Result](main: Coroutine[Any, Any, Result]) -> Result:
     """Runs `main` and returns its result. Uses uvloop if it is installed (it is not available on Windows)."""
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
     _share_one_heap()
@@ -143,7 +142,7 @@ class Tasks(Background):
         self.fail(error)
 
 
-def settle(future: asyncio.Future[Result], result: Result, error: BaseException | None = None) -> None:
+def settle[Result](future: asyncio.Future[Result], result: Result, error: BaseException | None = None) -> None:
     """Completes `future` with `result`, or with `error` if given. Does nothing if it is already done or cancelled."""
     if future.done():
         return

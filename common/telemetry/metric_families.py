@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.utils import floatToGoString
@@ -27,10 +27,9 @@ UNITS = ("seconds", "bytes", "entries")
 
 #: A sample: the label values and the number.
 Row = tuple[tuple[str, ...], float]
-Item = TypeVar("Item")
 
 
-def measured(read: Callable[[], Iterable[Item]]) -> Iterator[Item]:
+def measured[Item](read: Callable[[], Iterable[Item]]) -> Iterator[Item]:
     """Yields the samples of a callback, until it raises `NoSample`."""
     with suppress(NoSample):
         yield from read()
@@ -64,7 +63,7 @@ class Histogram:
         self.counts[bisect_left(self._bounds, value)] += count
         self.sum += value * count
 
-    def set_to_sum(self, parts: Collection["Histogram"]) -> None:
+    def set_to_sum(self, parts: Collection[Histogram]) -> None:
         """Replaces all observations with those of `parts`, which must not be empty."""
         self.counts = [sum(counts) for counts in zip(*(each.counts for each in parts), strict=True)]
         self.sum = sum(each.sum for each in parts)
@@ -113,10 +112,7 @@ class Family:
         return unit if unit in UNITS else ""
 
 
-Child = TypeVar("Child", Counter, Histogram)
-
-
-class _Counted(Family, Generic[Child]):
+class _Counted[Child: (Counter, Histogram)](Family):
     """A metric that stores its own values, with one child for each combination of label values."""
 
     _kind: type[Child]

@@ -251,7 +251,7 @@ class Metrics:
         for each in self._families:
             yield each.collect(found.get(each.name, ()))
 
-    def scrape(self, queues: Collection[str] = ()) -> "Scrape":
+    def scrape(self, queues: Collection[str] = ()) -> Scrape:
         """Returns a collector for a `prometheus_client` encoder. The queues in `queues` are reported individually,
         each with its own series. If `queues` is empty, the node chooses which queues to report."""
         return Scrape(self, self._process, queues)

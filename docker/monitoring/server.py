@@ -100,7 +100,7 @@ def write_settings(
 
 
 @contextmanager
-def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, "subprocess.Popen[bytes]"]]:
+def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, subprocess.Popen[bytes]]]:
     """Runs a local Prometheus for the duration of the context. Waits until it is ready.
 
     Args:
@@ -134,7 +134,7 @@ def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, "subproces
                 process.wait(STOP_SECONDS_MAX)
 
 
-def _wait(process: "subprocess.Popen[bytes]", address: str, log: Path) -> None:
+def _wait(process: subprocess.Popen[bytes], address: str, log: Path) -> None:
     until = time.monotonic() + START_SECONDS_MAX
     while process.poll() is None and time.monotonic() < until:
         with suppress(OSError), urllib.request.urlopen(f"http://{address}/-/ready", timeout=ANSWER_SECONDS_MAX):

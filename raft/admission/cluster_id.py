@@ -8,8 +8,6 @@ ignores the requests and replies of a peer with a different id. If either node h
 skipped. All Raft groups of a node share the id, and a known id never changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -161,7 +161,7 @@ class Membership:
             return MemberChangeReply("elsewhere")
         try:
             return await self._transport.change_members(leader, change)
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             return MemberChangeReply("unknown")
 
     async def _committed(self, index: Index, term: Term | None, give_up: float) -> bool:

@@ -29,7 +29,7 @@ class _Offset(NamedTuple):
     low_ms: int
     high_ms: int
 
-    def is_near(self, other: "_Offset") -> bool:
+    def is_near(self, other: _Offset) -> bool:
         return max(self.low_ms - other.high_ms, other.low_ms - self.high_ms) <= WRONG_MS
 
 

@@ -43,13 +43,13 @@ class Queries:
             return b""
         try:
             return await self._transport.inquire(leader, question)
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             return b""
 
     async def probe(self, peer: NodeId, question: bytes) -> bytes | None:
         try:
             return await self._transport.inquire(peer, question)
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             return None
 
     def is_connected(self, peer: NodeId) -> bool:

@@ -27,7 +27,7 @@ from ..core.raft import RaftCore
 from ..core.ready import EMPTY_READY, Persist, Ready
 from ..core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
 from ..errors import NoQuorum, RaftError
-from ..events import OPENING_TOPIC, RESTORED_TOPIC, TIMEOUTS_TOPIC, Body, Topic
+from ..events import OPENING_TOPIC, RESTORED_TOPIC, TIMEOUTS_TOPIC, Topic
 from ..hooks import ServiceHooks, Timing, Withheld
 from ..messaging.peer_messages import Forward, ForwardReply, PeerMessage
 from ..requests.deadlines import Deadlines
@@ -44,7 +44,7 @@ from ..state_machine import StateMachineT
 TURN_WORK_MAX = 1_000
 
 
-class Driver(ABC, Generic[StateMachineT]):
+class Driver(ABC, Generic[StateMachineT]):  # noqa: UP046
     """Connects the Raft core with the state machine and with the proposals and reads of this node's clients.
 
     `random` picks the initial ids of forwarded batches and ReadIndex requests. The core has its own generator.
@@ -205,7 +205,7 @@ class Driver(ABC, Generic[StateMachineT]):
             self._to_apply.popleft()
         self.wake()
 
-    def subscribe(self, topic: Topic[Body], callback: Callable[[Body], None]) -> Callable[[], None]:
+    def subscribe[Body](self, topic: Topic[Body], callback: Callable[[Body], None]) -> Callable[[], None]:
         return self.applier.subscribe(topic, callback)
 
     def add_turn_hook(self, hook: Callable[[int], None]) -> None:

@@ -67,7 +67,7 @@ class Sources:
             try:
                 for group in in_groups(wanted, FETCH_BYTES_MAX):
                     await self._ask(peer, group, fetched)
-            except (ConnectionError, TimeoutError):
+            except ConnectionError, TimeoutError:
                 self._peers.remove(peer)
             wanted = [each for each in wanted if each[0] not in fetched.found]
         return fetched
@@ -164,7 +164,7 @@ class PayloadReader:
     async def _end_read(self, reading: Awaitable[dict[int, bytes]], listed: Sequence[Listed]) -> dict[int, bytes]:
         try:
             found = await reading
-        except (DiskClosed, OSError):
+        except DiskClosed, OSError:
             raise self._condition.closed or Stopping("this node is stopping; use another node") from None
         if len(found) < len(listed):
             self._tasks.start("check payloads", self._record([each for each in listed if each[0] not in found]))

@@ -42,14 +42,14 @@ class Deadlines:
         #: The time at which this node last applied an entry.
         self.progress_ms = clock_ms()
 
-    def extension(self, deadline_ms: int, *, wait_ms: int = 0) -> "Extension | None":
+    def extension(self, deadline_ms: int, *, wait_ms: int = 0) -> Extension | None:
         if not deadline_ms or not self.limit_ms:
             return None
         now_ms = self.clock_ms()
         wait_ends_ms = self.cluster_time_ms(now_ms) + wait_ms if wait_ms else 0
         return Extension(self, now_ms + wait_ms, min(deadline_ms, now_ms + wait_ms + self.limit_ms), wait_ends_ms)
 
-    def admission(self, deadline_ms: int) -> "Extension | None":
+    def admission(self, deadline_ms: int) -> Extension | None:
         """Allows only half of the remaining time. Under overload, every command would otherwise be accepted just
         before its deadline, and then time out."""
         return self.extension(deadline_ms and (self.clock_ms() + deadline_ms) // 2)

@@ -25,7 +25,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.common.shielding import shield
@@ -52,8 +52,7 @@ WAIT_SECONDS_MAX = 2.5
 #: rejecting thousands at once would block the event loop. Further overdue commands may still get a slot.
 REJECTED_MAX = 4
 
-Result = TypeVar("Result")
-Propose = Callable[[], Coroutine[Any, Any, Result]]
+type Propose[Result] = Callable[[], Coroutine[Any, Any, Result]]
 #: The future, size, arrival time and extension of a waiting command.
 Waiting = tuple[asyncio.Future[None], int, float, Extension | None]
 
@@ -124,7 +123,7 @@ class LargeCommands(WaitList):
         self._in_flight_bytes = 0
         self._waiting_bytes = 0
 
-    def submit(
+    def submit[Result](
         self, size: int, propose: Propose[Result], extension: Extension | None = None
     ) -> Coroutine[Any, Any, Result]:
         """Calls `propose` as soon as `size` bytes fit into `LARGE_BYTES_MAX`. Returns a coroutine for the result.
@@ -139,7 +138,7 @@ class LargeCommands(WaitList):
             task = self._begin(size, propose)
         return self._outcome(size, propose, task, extension)
 
-    async def _outcome(
+    async def _outcome[Result](
         self, size: int, propose: Propose[Result], task: asyncio.Task[Result] | None, extension: Extension | None
     ) -> Result:
         if task is None:
@@ -148,12 +147,12 @@ class LargeCommands(WaitList):
         # Shield the task. The command stays in the log if the caller is cancelled, so its bytes must stay counted.
         return await shield(task)
 
-    def _begin(self, size: int, propose: Propose[Result]) -> asyncio.Task[Result]:
+    def _begin[Result](self, size: int, propose: Propose[Result]) -> asyncio.Task[Result]:
         task = asyncio.create_task(propose(), name="large command")
         task.add_done_callback(partial(self._on_done, size))
         return task
 
-    def _on_done(self, size: int, command: asyncio.Task[Result]) -> None:
+    def _on_done[Result](self, size: int, command: asyncio.Task[Result]) -> None:
         error = None if command.cancelled() else command.exception()
         if isinstance(error, NoLeader | NoQuorum):
             self.reject_waiting(error)

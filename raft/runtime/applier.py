@@ -10,7 +10,7 @@ from math import inf
 from typing import Any
 
 from ..core.types import Entry, EntryKind, Index, SnapshotMeta, Term
-from ..events import Body, Topic
+from ..events import Topic
 from ..hooks import Timing
 from ..state_machine import ApplyContext, StateMachine
 
@@ -68,7 +68,7 @@ class Applier:
                 applied.append((index, entry.term, result))
         return applied
 
-    def announce(self, topic: Topic[Body], body: Body) -> None:
+    def announce[Body](self, topic: Topic[Body], body: Body) -> None:
         for listener in self._listeners.get(topic, ()):
             listener(body)
 
@@ -77,7 +77,7 @@ class Applier:
         self.applied_index = snapshot.index
         self.applied_time_ms = snapshot.time_ms
 
-    def subscribe(self, topic: Topic[Body], callback: Callable[[Body], None]) -> Callable[[], None]:
+    def subscribe[Body](self, topic: Topic[Body], callback: Callable[[Body], None]) -> Callable[[], None]:
         """Adds a listener and returns a function that removes it. Both changes take effect with the next event."""
         self._listeners[topic] = (*self._listeners.get(topic, ()), callback)
 

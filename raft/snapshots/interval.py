@@ -37,7 +37,7 @@ class Interval(NamedTuple):
     retain_bytes_max: int
     is_shortened: bool = False
 
-    def within(self, bytes_max: int, snapshot_bytes: int) -> "Interval":
+    def within(self, bytes_max: int, snapshot_bytes: int) -> Interval:
         """Returns this interval, or a shorter one if it exceeds `bytes_max`."""
         size = max(bytes_max, SHORT_BYTES_MIN, snapshot_bytes // SHORT_DIVISOR)
         if size >= self.bytes:

@@ -190,7 +190,7 @@ def backup_payloads(path: Path, span: range | None = None) -> Iterator[Payload]:
                 yield from part
 
 
-def _read_head(file: File, path: Path, span: range | None) -> tuple[BackupHead, "_OffsetView"]:
+def _read_head(file: File, path: Path, span: range | None) -> tuple[BackupHead, _OffsetView]:
     """Returns the BACKUP record and the embedded snapshot file."""
     start, stop = (0, file.size()) if span is None else (span.start, span.stop)
     record = _head_record(_OffsetView(file, start, stop).read(0, _HEAD_BYTES_MAX), str(path))

@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from ..payload_refs import Listed, bytes_of, in_groups
 from . import payloads
@@ -12,7 +11,6 @@ from .errors import CorruptStorage
 from .files import Files
 from .payloads import Payloads
 
-Result = TypeVar("Result")
 #: Receives the number of bytes that are done, and the total number.
 Progress = Callable[[int, int], None]
 
@@ -84,13 +82,13 @@ def _unreadable(stored: Payloads, listed: Iterable[Listed], total: int, progress
     return damage
 
 
-def read_beside_node(files: Files, directory: Path, read: Callable[[], Result]) -> Result:
+def read_beside_node[Result](files: Files, directory: Path, read: Callable[[], Result]) -> Result:
     """Returns `read()`. Repeats the call if it failed while a running node deleted a file of the directory."""
     for _ in range(ATTEMPTS_MAX - 1):
         names = files.names(directory)
         try:
             return read()
-        except (FileNotFoundError, CorruptStorage):
+        except FileNotFoundError, CorruptStorage:
             if not _lost_a_file(files, directory, names):
                 raise
     return read()

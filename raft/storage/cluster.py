@@ -49,7 +49,7 @@ def load_cluster_id(directory: Path) -> str:
     """Returns the stored cluster id, or an empty string if the file is missing or unreadable."""
     try:
         return read_line(REAL_FILES, directory / CLUSTER_NAME, _ID)
-    except (CorruptStorage, OSError):
+    except CorruptStorage, OSError:
         return ""
 
 

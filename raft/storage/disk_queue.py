@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct
 
@@ -29,8 +29,6 @@ from ..core.ready import Persist
 from ..core.types import Index, SnapshotMeta
 from ..payload_refs import Manifest
 from . import DiskFull, Storage
-
-Result = TypeVar("Result")
 
 #: A batch stops growing at this many bytes of entry data. A single larger write is still accepted.
 BATCH_BYTES_MAX = 16 * 1024 * 1024
@@ -190,12 +188,12 @@ class DiskQueue:
         limit = meta.index if compact_index is None else compact_index
         await self._enqueue(self._log_queue, lambda: self._mark(meta, limit))
 
-    def run_aside(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
+    def run_aside[Result](self, call: Callable[[], Result]) -> asyncio.Future[Result]:
         """Runs a snapshot operation of `Storage`, such as receiving or reading, on the snapshot thread. An
         `OSError` or `AssertionError` is fatal to the queue. Other errors only fail the returned future."""
         return self._enqueue(self._snapshot_queue, call)
 
-    def run_read(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
+    def run_read[Result](self, call: Callable[[], Result]) -> asyncio.Future[Result]:
         """Runs a read of payloads on the reading thread, after all earlier reads. Handles errors like `run_aside`."""
         if self._read_queue is None:
             self._read_queue = self.threads.queue()
@@ -332,7 +330,7 @@ class DiskQueue:
         self._check_not_failed()
         try:
             result = task.call()
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             raise
         except Exception as error:
             self._call_loop(self._settle, task.future, None, error)
@@ -404,7 +402,7 @@ class DiskQueue:
             self._settle(future, None, error)
         self._on_fatal(error)
 
-    def _enqueue(self, tasks: Queue[Any], call: Callable[[], Result]) -> asyncio.Future[Result]:
+    def _enqueue[Result](self, tasks: Queue[Any], call: Callable[[], Result]) -> asyncio.Future[Result]:
         assert self._loop is not None, "not started"
         future: asyncio.Future[Result] = self._loop.create_future()
         if self._failed.is_set() or self._closing.is_set():

@@ -112,7 +112,7 @@ def _adds_file_name(method: Callable[..., Any]) -> Callable[..., Any]:
     """Decorator that adds the file name to an `OSError`. Errors from calls on a file descriptor lack the name."""
 
     @wraps(method)
-    def call(self: "RealFile", *arguments: Any) -> Any:
+    def call(self: RealFile, *arguments: Any) -> Any:
         try:
             return method(self, *arguments)
         except OSError as error:

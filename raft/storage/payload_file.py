@@ -100,7 +100,7 @@ class PayloadFile:
         return compress(self.listed(), self.used)
 
     def listed_kept(self) -> Iterator[Listed]:
-        return compress(self.listed(), map(or_, self.used, self.held))
+        return compress(self.listed(), map(or_, self.used, self.held, strict=False))
 
     def read(self, file: ReadableFile, positions: Sequence[int]) -> Iterator[bytes | None]:
         """Yields the payloads at these ascending positions, and None for a damaged one."""

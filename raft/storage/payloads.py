@@ -76,7 +76,7 @@ class Payloads:
                     self._enter(open_payload_file(files, directory / name, number))
                 except PermissionError:
                     raise
-                except (CorruptPayloads, UnknownFormat, OSError):
+                except CorruptPayloads, UnknownFormat, OSError:
                     # A newer release would also have written a newer snapshot. So an unknown format is damage.
                     self._unreadable.append(directory / name)
 
@@ -227,7 +227,11 @@ class Payloads:
         self._delete([file for file in files if not file.kept_bytes])
         while self._unreadable and not self.damaged:
             self._remove(self._unreadable.pop())
-        spared = {place[0] for place in map(self.find, self.damaged, self.damaged.values()) if place is not None}
+        spared = {
+            place[0]
+            for place in map(self.find, self.damaged, self.damaged.values(), strict=False)
+            if place is not None
+        }
         spared |= self._stuck
         chosen = _to_compact([file for file in files if file.kept_bytes and file not in spared], self.file_bytes_max)
         self._move([each for file in chosen for each in file.listed_kept()])

@@ -42,7 +42,7 @@ synced, so this is corruption. Otherwise it counts as a torn write in the last b
 import struct
 from collections.abc import Callable
 from enum import IntEnum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from zlib import crc32
 
 from mufakat_server.common.checksums import checksum_of
@@ -51,8 +51,6 @@ from ..core.types import Configuration, Entry, EntryKind, HardState, SnapshotMet
 from .errors import UnknownFormat
 
 Pairs = tuple[tuple[str, str], ...]
-Given = TypeVar("Given")
-Parsed = TypeVar("Parsed")
 
 
 class RecordType(IntEnum):
@@ -85,7 +83,7 @@ class MalformedBody(ValueError):
     """A record has a valid checksum but invalid content. No version of this code writes such a record."""
 
 
-def _parses(what: str) -> Callable[[Callable[[Given], Parsed]], Callable[[Given], Parsed]]:
+def _parses[Given, Parsed](what: str) -> Callable[[Callable[[Given], Parsed]], Callable[[Given], Parsed]]:
     """Decorator that converts the errors of a body parser to `MalformedBody`."""
 
     def decorate(parse: Callable[[Given], Parsed]) -> Callable[[Given], Parsed]:
@@ -154,13 +152,12 @@ def decode_file_header(raw: bytes, magic: bytes, path: str) -> int | None:
     """
     if len(raw) < FILE_HEADER_BYTES:
         return None
-    seed: int
     found, version, seed = _FILE_HEADER.unpack_from(raw)
     if found != magic or version == 0:
         return None
     if version > FORMAT_VERSION:
         raise UnknownFormat(f"{path} has format {version}; this version reads up to {FORMAT_VERSION}")
-    return seed
+    return int(seed)
 
 
 def encode_record(type: RecordType, body: bytes, *, offset: int, durable: int, seed: int) -> bytes:

@@ -34,7 +34,7 @@ class SegmentWriter:
         self.durable = end
 
     @classmethod
-    def create(cls, files: Files, path: Path, start: bytes, *, seed: int, ahead_bytes: int) -> "SegmentWriter":
+    def create(cls, files: Files, path: Path, start: bytes, *, seed: int, ahead_bytes: int) -> SegmentWriter:
         """Atomically creates a segment that durably contains `start`. After a power loss it is complete or absent.
 
         Raises DiskFull if there is no space. No file is left behind in that case.

@@ -52,7 +52,7 @@ def unfinished_recovery(directory: Path, *, files: Files = REAL_FILES) -> Path |
     directory = real(directory)
     try:
         names = set(files.names(directory.parent))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     if directory.name in names:
         return None

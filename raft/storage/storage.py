@@ -32,7 +32,7 @@ def open_storage(
     segment_bytes: int = SEGMENT_BYTES_DEFAULT,
     files: Files = REAL_FILES,
     random: Random = SYSTEM_RANDOM,
-) -> tuple["Storage", Recovered]:
+) -> tuple[Storage, Recovered]:
     """Locks and recovers a data directory, and creates it if needed. The returned state is durable.
 
     Args:
@@ -57,7 +57,7 @@ def open_storage(
 
 def _recover(
     files: Files, directory: Path, segment_bytes: int, lock: Lock, random: Random
-) -> tuple["Storage", Recovered]:
+) -> tuple[Storage, Recovered]:
     log = read_log(files, directory)
     recovered = recovered_from(log, files, directory)
     wal = Wal(files, directory, log, segment_bytes=segment_bytes, random=random)

@@ -21,7 +21,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
-from typing import TypeVar
 
 import aiohttp
 
@@ -102,7 +101,6 @@ NEEDS_NEWER_RELEASE = "the peer refuses this node's release as too old; upgrade 
 #: Messages that need a reply on the peer's stream.
 _NEED_REPLIES = (Forward, ReadIndex)
 
-Reply = TypeVar("Reply")
 _HeaderCheck = Callable[[Mapping[str, str]], bool]
 
 logger = get_logger("raft.transport")
@@ -349,7 +347,7 @@ class PeerLink:
             self._drop()
             self._report_lost()
             return
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return
         except WireError as error:
             sparse_log.warning("peer sent an unreadable reply", self.peer, peer=self.peer, op=op, error=str(error))
@@ -420,7 +418,7 @@ class PeerLink:
         except (aiohttp.ClientError, OSError) as error:
             raise ConnectionError(f"{self.peer}: {error!r}") from error
 
-    def _decoded(self, decode_answer: Callable[[bytes], Reply], body: bytes) -> Reply:
+    def _decoded[Reply](self, decode_answer: Callable[[bytes], Reply], body: bytes) -> Reply:
         """Decodes a response body. Raises ConnectionError if the body is malformed."""
         try:
             return decode_answer(body)

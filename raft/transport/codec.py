@@ -67,7 +67,7 @@ class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):
 
 def _shape(cls: type[PeerMessage], **forms: Any) -> Any:
     """Returns a copy of the struct class `cls` with other field types. `forms` maps a field name to its new type."""
-    described = [
+    described: list[Any] = [
         (field.name, forms.get(field.name, field.type), *([] if field.default is NODEFAULT else [field.default]))
         for field in fields(cls)
     ]

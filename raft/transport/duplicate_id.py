@@ -63,7 +63,7 @@ async def _reaches_itself(
             if answer.status == 200:
                 report("")
             return answer.status == 200
-    except (aiohttp.ClientError, TimeoutError, OSError):
+    except aiohttp.ClientError, TimeoutError, OSError:
         endpoint.maybe_toggle_tls()
         return False
 

@@ -359,7 +359,7 @@ class JoinClient:
                     return None
                 incarnation, invites = PeerClaims(response.headers).of(group)[0], INVITES_HEADER in response.headers
                 return replace(decode_admission_reply(body), incarnation=incarnation, invites=invites)
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError, WireError):
+        except aiohttp.ClientError, TimeoutError, OSError, ValueError, WireError:
             return None
 
     def _other_cluster(self, address: str, response: aiohttp.ClientResponse) -> str:

@@ -22,7 +22,6 @@ import asyncio
 import hmac
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -105,7 +104,6 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
 #: These replies count towards quorums, so they are rejected if the sender has lost its disk since it joined.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
-_Body = TypeVar("_Body")
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 logger = get_logger("raft.transport")
@@ -394,7 +392,7 @@ class PeerListener:
         self.refused += 1
         return web.HTTPForbidden(text=f"{peer!r} is not a member, or has unexpected data")
 
-    async def _read(self, request: web.Request, decoder: Callable[[bytes], _Body]) -> _Body:
+    async def _read[Body](self, request: web.Request, decoder: Callable[[bytes], Body]) -> Body:
         try:
             return decoder(await request.read())
         except WireError as error:

@@ -5,7 +5,7 @@ Exclusive, Shared or Invalid. A fill lease is one client's right to compute the 
 """
 
 from collections.abc import Callable
-from typing import Any, Literal, Required, TypedDict, TypeVar
+from typing import Any, Literal, Required, TypedDict
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -26,7 +26,6 @@ from .replicated.line import Line
 #: A response with more bytes of keys and values is sent in slices.
 LARGE_ANSWER_BYTES = 1 << 20
 
-Built = TypeVar("Built")
 
 #: Source of a value: `local` (cached here), `fill` (read through the Raft log) or `replica` (a `stale_ok` read).
 Source = Literal["local", "fill", "replica"]
@@ -319,7 +318,7 @@ def noting_size(call: Call, found: Found) -> Found:
     return found
 
 
-def answer_to_hit(
+def answer_to_hit[Built](
     call: Call, held: LocalLine, slot: Literal["get_answer", "read_answer"], build: Callable[[Found], Built]
 ) -> Built | Raw:
     """Returns the response to a local hit. Caches its JSON in the attribute of `held` named by `slot`."""

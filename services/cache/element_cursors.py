@@ -29,7 +29,7 @@ class Cursor(NamedTuple):
     def __str__(self) -> str:
         return f"{self.kind}.{self.prefix.hex()}.{self.rank}.{self.string}.{self.offset}"
 
-    def has_element_of(self, other: "Cursor") -> bool:
+    def has_element_of(self, other: Cursor) -> bool:
         return (self.kind, self.prefix, self.rank) == (other.kind, other.prefix, other.rank)
 
 

@@ -7,7 +7,7 @@ for reads, `line_listing` for lists of lines, and `watching` for change events.
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import aclosing
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from msgspec import UNSET, Raw
 from msgspec.structs import replace
@@ -54,7 +54,6 @@ from .writing import write
 _KEY = {"key": "user:42"}
 _VALUE = {"name": "Arya"}
 
-Done = TypeVar("Done")
 
 cache = Operations(GROUP)
 
@@ -315,7 +314,7 @@ async def invalidate(call: Call[CacheMachine], body: bodies.InvalidateBody) -> a
     return done_of(await call.replicate_at(call.node(), replace(command, exact=True), command), answers.Invalidated)
 
 
-async def _write(call: Call[CacheMachine], command: Delete | Incr, done: type[Done]) -> Done | NotKept:
+async def _write[Done](call: Call[CacheMachine], command: Delete | Incr, done: type[Done]) -> Done | NotKept:
     return done_of(await write(call, command), done)
 
 

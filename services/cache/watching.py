@@ -41,7 +41,7 @@ CAUSES = ("write", "fill", "delete", "expire", "evict", "invalidate")
 EVENTS: dict[str, type[Struct]] = {"ready": Ready, **dict.fromkeys(CAUSES, Changed), "gap": Missed, "end": End}
 
 
-async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Event], None]:
+async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Event]]:
     """Yields batches of events. An empty batch is a heartbeat.
 
     Raises:

@@ -19,7 +19,7 @@ def main() -> None:
     entry.main(_commands)
 
 
-def _commands() -> "click.Group":
+def _commands() -> click.Group:
     from .main import main as commands
 
     return commands

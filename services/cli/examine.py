@@ -48,7 +48,7 @@ def _too_new(verification: Verification) -> UnknownFormat | UnknownVersion | Non
             check_snapshot(found.chunks(), KNOWN)
     except UnknownVersion as error:
         return error
-    except (ValueError, TypeError, LookupError):
+    except ValueError, TypeError, LookupError:
         # The snapshot is intact but states no format version, so nothing shows that a newer release wrote it.
         return None
     return None

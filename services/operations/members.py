@@ -6,7 +6,7 @@ docs/operate/membership.md.
 """
 
 from collections.abc import Callable
-from typing import Annotated, ClassVar, Literal, TypeVar
+from typing import Annotated, ClassVar, Literal
 
 from msgspec import Meta, Struct
 
@@ -24,8 +24,6 @@ from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.versions import REPLACE_SINCE
 
 from .groups import GroupName, GroupQuery, OneGroup, requested_groups, single_group
-
-Parsed = TypeVar("Parsed")
 
 logger = get_logger("services.node.members")
 operations = Operations()
@@ -158,7 +156,7 @@ def _change(asked: AddMember | RemoveMember | ReplaceMember, ports: range) -> Me
     return MemberChange(ADD, _checked("add.id", parse_node_id, asked.id), join_address(*address))
 
 
-def _checked(field: str, parse: Callable[[str], Parsed], text: str) -> Parsed:
+def _checked[Parsed](field: str, parse: Callable[[str], Parsed], text: str) -> Parsed:
     try:
         return parse(text)
     except ValueError as error:

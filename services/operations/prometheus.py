@@ -86,7 +86,7 @@ async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
         return Text(content_type, await _encoded(counted.scrape(tuple(dict.fromkeys(body.queue))), encode))
 
 
-def watch_nodes(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
+def watch_nodes(metrics: Metrics, nodes: Mapping[str, Replica]) -> None:
     """Registers the Raft metrics of each replica. Each scrape reads them from `nodes`."""
     columns = _columns(metrics)
 
@@ -113,7 +113,7 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
     metrics.watch(read)
 
 
-def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Callable[["NodeStatus"], float]], ...]:
+def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Callable[[NodeStatus], float]], ...]:
     """Returns the metrics that have one value per replica, each with the function that reads the value."""
     return (
         (metrics.raft_term, lambda each: each.term),
@@ -168,10 +168,10 @@ def watch_pauses(context: NodeContext) -> None:
         node.on_pulse(pauses.measure_usage)
 
 
-def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
+def watch_idempotency(metrics: Metrics, nodes: Mapping[str, Replica]) -> None:
     """Exports the size of each group's idempotency table, which stores responses for requests that may be retried."""
 
-    def with_state() -> list[tuple[str, "Replica"]]:
+    def with_state() -> list[tuple[str, Replica]]:
         return [(group, node) for group, node in nodes.items() if node.machine.has_state]
 
     def watch(family: GaugeFamily, value: Callable[[IdempotencyTable], float]) -> None:
@@ -185,7 +185,7 @@ def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
         for group, node in with_state():
             yield (group,), node.machine.idempotency.forgotten_early if node.is_current else 0
 
-    def start_counting(node: "Replica", event: None) -> None:
+    def start_counting(node: Replica, event: None) -> None:
         node.machine.idempotency.forgotten_early = 0
 
     metrics.mufakat_idempotency_forgotten_early_total.watch(forgotten)
@@ -214,7 +214,7 @@ def _encoder(accept: str) -> tuple[Callable[[Any], bytes], str]:
     """Returns the encoder and content type for an `Accept` header. A malformed header selects Prometheus text."""
     try:
         return choose_encoder(accept)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return choose_encoder("")
 
 

@@ -289,7 +289,7 @@ async def status(call: Call, body: NoQuery) -> Status:
     )
 
 
-def warnings(context: NodeContext, statuses: dict[str, "NodeStatus"]) -> list[str]:
+def warnings(context: NodeContext, statuses: dict[str, NodeStatus]) -> list[str]:
     """Returns warnings about risky configuration of this node."""
     settings = context.settings
     found = context.encryption.warnings(context.environment.wall_us() / 1_000_000, is_optional=settings.tls_optional)
@@ -321,7 +321,7 @@ def role_name_of(role: Role) -> RoleName:
     return _ROLE_NAMES[ROLE_NUMBERS[role]]
 
 
-def _nodes(context: NodeContext) -> list[tuple[str, "Replica"]]:
+def _nodes(context: NodeContext) -> list[tuple[str, Replica]]:
     """Returns the started replicas, in the order of the settings."""
     return [(group, context.nodes[group]) for group in context.settings.groups if group in context.nodes]
 
@@ -337,7 +337,7 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
     return {group: reason for group, reason in reasons.items() if reason}
 
 
-def _group_health(context: NodeContext, found: "NodeStatus") -> GroupHealth:
+def _group_health(context: NodeContext, found: NodeStatus) -> GroupHealth:
     return GroupHealth(
         id=context.node_id,
         node=context.node_id,
@@ -350,7 +350,7 @@ def _group_health(context: NodeContext, found: "NodeStatus") -> GroupHealth:
     )
 
 
-def _group_status(context: NodeContext, group: str, found: "NodeStatus") -> GroupStatus:
+def _group_status(context: NodeContext, group: str, found: NodeStatus) -> GroupStatus:
     """Combines the fields of `/health` with the status of the replica and of its state machine."""
     machine = context.nodes[group].machine
     further = {**asdict(found), "version": machine.version, "known": machine.known}

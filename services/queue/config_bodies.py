@@ -1,7 +1,7 @@
 """The request struct of `/queue/config`, and its conversion to a command."""
 
 from collections.abc import Container
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -29,7 +29,6 @@ Burst = Annotated[int, Meta(ge=0, le=BURST_MAX)]
 
 #: The value that unsets a setting. Null cannot do that, because it means no change.
 Default = Literal["default"]
-NumberT = TypeVar("NumberT", bound=float)
 
 #: The settings that accept `Default`, with their names in `QueueSettings`.
 _OPTIONAL = {
@@ -133,7 +132,7 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
     )
 
 
-def _number(value: NumberT | Default | None) -> NumberT | None:
+def _number[NumberT: float](value: NumberT | Default | None) -> NumberT | None:
     return None if isinstance(value, str) else value
 
 

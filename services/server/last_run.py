@@ -36,7 +36,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     #: The wall clock at the end.
     ended_s: Annotated[int, msgspec.Meta(ge=0, lt=2**35)] | None = None
 
-    def ended(self, code: int, reason: str) -> "Run":
+    def ended(self, code: int, reason: str) -> Run:
         shortened = reason[:REASON_LENGTH_MAX].encode(errors="replace").decode()
         return msgspec.structs.replace(self, code=code, reason=shortened, ended_s=wall_us() // 1_000_000)
 
@@ -73,7 +73,7 @@ def load_run(data_dir: Path) -> Run | None:
     try:
         with open(data_dir / LAST_RUN_NAME, "rb") as file:
             return msgspec.json.decode(file.read(RECORD_BYTES), type=Run)
-    except (OSError, ValueError, msgspec.DecodeError, RecursionError):
+    except OSError, ValueError, msgspec.DecodeError, RecursionError:
         return None
 
 

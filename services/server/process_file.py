@@ -165,7 +165,7 @@ def probe_lock(directory: Path) -> LockState:
     """
     try:
         descriptor = os.open(directory / PROCESS_NAME, os.O_RDONLY | getattr(os, "O_CLOEXEC", 0))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return LockState(False, None)
     try:
         content = os.pread(descriptor, RECORD_BYTES, 0)
@@ -189,14 +189,14 @@ def _is_free(descriptor: int) -> bool:
 def _field(content: bytes, name: str) -> Any:
     try:
         return json.loads(content)[name]
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         return None
 
 
 def _decode(content: bytes) -> ProcessRecord | None:
     try:
         record = ProcessRecord(**json.loads(content))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return None
     fits = (type(record.node), type(record.pid), type(record.started)) == (str, int, str)
     return record if fits and record.pid > PID_EXITED else None

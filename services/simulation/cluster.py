@@ -4,8 +4,6 @@ The application under test is one simulated process on its own computer. The pro
 ends with the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import traceback
@@ -14,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from types import FrameType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import mufakat.sync
 from mufakat import _hold_checks
@@ -24,8 +22,6 @@ from .node import Node
 from .skipping import Skipping
 from .stdlib_patches import clocks_of, replaced, seeded_random, threads_of
 from .world import World, open_world
-
-Result = TypeVar("Result")
 
 #: Default time limit of `run`: two days of virtual time.
 RUN_SECONDS_MAX = 172_800.0
@@ -67,7 +63,7 @@ class WorldCluster:
             self._check_here()
         return [self.world.url(node) for node in self.nodes]
 
-    def run(self, work: Coroutine[Any, Any, Result], *, within: float = RUN_SECONDS_MAX) -> Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result], *, within: float = RUN_SECONDS_MAX) -> Result:
         is_elsewhere = asyncio._get_running_loop() is not None
         if is_elsewhere or self.world.loop.is_closed():
             work.close()
@@ -140,7 +136,7 @@ class WorldCluster:
         if asyncio._get_running_loop() is not self.world.loop:
             raise ClusterFailed(ELSEWHERE)
 
-    async def _wait(self, condition: Callable[[], Result | None], what: str) -> Result:
+    async def _wait[Result](self, condition: Callable[[], Result | None], what: str) -> Result:
         """Polls `condition` until its result is truthy, and returns that result."""
         until_s = self.world.loop.time() + WAIT_SECONDS_MAX
         while not (found := condition()):
@@ -176,8 +172,8 @@ def _refuse(*_: object) -> NoReturn:
 
 
 def _failures_of(world: World) -> list[str]:
-    # Collect garbage first. asyncio reports a task's unhandled exception only when the task is destroyed. Since
-    # Python 3.12, that may not happen until a garbage collection.
+    # Collect garbage first. asyncio reports a task's unhandled exception only when the task is destroyed. That
+    # may not happen until a garbage collection.
     gc.collect()
     return world.failures
 

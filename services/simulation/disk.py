@@ -45,7 +45,7 @@ EXCLUSIVE = -1
 class Volume:
     """A file system of a limited size. The files of all disks on it take its space."""
 
-    def __init__(self, total_bytes: int, disks: Iterable["Disk"], *, other_bytes: int = 0) -> None:
+    def __init__(self, total_bytes: int, disks: Iterable[Disk], *, other_bytes: int = 0) -> None:
         self.total_bytes = total_bytes
         #: The space that other programs use.
         self.other_bytes = other_bytes
@@ -156,7 +156,7 @@ class Disk:
     def is_slow(self) -> bool:
         return self.delay_s[1] > 0 or self.bytes_per_s > 0
 
-    def wait(self, user: "DiskFiles | DiskFile", path: Path, sync_bytes: int | None = None) -> None:
+    def wait(self, user: DiskFiles | DiskFile, path: Path, sync_bytes: int | None = None) -> None:
         """Applies the injected faults before an operation of `user`. May block or raise `OSError`.
 
         Args:

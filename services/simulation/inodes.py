@@ -57,7 +57,7 @@ class Content:
         if end > self.size:
             self.size = end
 
-    def copy(self) -> "Content":
+    def copy(self) -> Content:
         copied = Content()
         copied.data, copied.size = self.data[:], self.size
         return copied

@@ -11,8 +11,6 @@ The loop is deterministic: the same calls in the same order give the same run. N
 or a hash.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import zlib
@@ -25,12 +23,9 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
 from random import Random
-from typing import Any, TypeVar, TypeVarTuple, Unpack
+from typing import Any
 
 from .clock import ComputerClock
-
-Result = TypeVar("Result")
-Arguments = TypeVarTuple("Arguments")
 
 #: Range of the random duration of one round of callbacks, in microseconds.
 ROUND_US = (5, 60)
@@ -45,7 +40,7 @@ class State(Enum):
     DEAD = "dead"
 
 
-class WorldTask(asyncio.Task[Result]):
+class WorldTask[Result](asyncio.Task[Result]):
     """A task with a deterministic hash, so that its order in a set does not depend on its memory address."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -56,7 +51,7 @@ class WorldTask(asyncio.Task[Result]):
         return self._number
 
 
-class WorldFuture(asyncio.Future[Result]):
+class WorldFuture[Result](asyncio.Future[Result]):
     """A future with a deterministic hash, like `WorldTask`."""
 
     def __init__(self, *, loop: asyncio.AbstractEventLoop) -> None:
@@ -128,7 +123,7 @@ class Process:
         self.add(handle)
         return handle
 
-    def start(self, work: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
+    def start[Result](self, work: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
         return self.context.run(lambda: self.loop.create_task(work, name=name))
 
     def add(self, handle: asyncio.Handle) -> None:
@@ -339,9 +334,9 @@ class WorldLoop(asyncio.AbstractEventLoop):
     def time(self) -> float:
         return self.process.time()
 
-    def call_soon(
+    def call_soon[*Arguments](
         self,
-        callback: Callable[[Unpack[Arguments]], object],
+        callback: Callable[[*Arguments], object],
         *arguments: *Arguments,
         context: Context | None = None,
     ) -> asyncio.Handle:
@@ -353,9 +348,9 @@ class WorldLoop(asyncio.AbstractEventLoop):
             process.add(handle)
         return handle
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe[*Arguments](
         self,
-        callback: Callable[[Unpack[Arguments]], object],
+        callback: Callable[[*Arguments], object],
         *arguments: *Arguments,
         context: Context | None = None,
     ) -> asyncio.Handle:
@@ -363,19 +358,19 @@ class WorldLoop(asyncio.AbstractEventLoop):
             raise RuntimeError("Event loop is closed")
         return self.call_soon(callback, *arguments, context=context)
 
-    def call_later(
+    def call_later[*Arguments](
         self,
         delay: float,
-        callback: Callable[[Unpack[Arguments]], object],
+        callback: Callable[[*Arguments], object],
         *arguments: *Arguments,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
         return self.call_at(self.time() + delay, callback, *arguments, context=context)
 
-    def call_at(
+    def call_at[*Arguments](
         self,
         when: float,
-        callback: Callable[[Unpack[Arguments]], object],
+        callback: Callable[[*Arguments], object],
         *arguments: *Arguments,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
@@ -392,25 +387,26 @@ class WorldLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return WorldFuture(loop=self)
 
-    def create_task(
+    def create_task[Result](
         self,
         work: Generator[Any, None, Result] | Coroutine[Any, Any, Result],
         *,
         name: str | None = None,
         context: Context | None = None,
+        eager_start: bool | None = None,
     ) -> asyncio.Task[Result]:
         process = self.process if context is None else self._process_of(context)
         options = {} if context is None else {"context": context}
         # Always set a name. Python's default names contain a global counter, which would make runs differ.
         name = name or getattr(work, "__qualname__", "a task")
-        task: asyncio.Task[Result] = WorldTask(work, loop=self, name=name, **options)
+        task: asyncio.Task[Result] = WorldTask(work, loop=self, name=name, eager_start=bool(eager_start), **options)
         task._log_destroy_pending = False  # type: ignore[attr-defined]  # killed processes leave pending tasks
         process.tasks[task] = None
         task.add_done_callback(process.tasks.pop)
         return task
 
-    def run_in_executor(
-        self, executor: Any, call: Callable[[Unpack[Arguments]], Result], *arguments: *Arguments
+    def run_in_executor[*Arguments, Result](
+        self, executor: Any, call: Callable[[*Arguments], Result], *arguments: *Arguments
     ) -> asyncio.Future[Result]:
         # `executor` is ignored; a simulated thread runs the call.
         assert self.run_on_thread is not None

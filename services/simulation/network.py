@@ -17,8 +17,6 @@ When a process dies, its connections are closed. A computer without power sends 
 resets its old connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -7,8 +7,6 @@ The process runs `services.app.serve`, like a real node. After a kill, all its w
 loss, synced data survives, together with a random part of the unsynced data.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

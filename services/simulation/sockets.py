@@ -4,8 +4,6 @@ Bytes arrive in order and at most once. A segment waits for retransmission while
 its size, and later segments wait behind it. See `services.simulation.network`.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

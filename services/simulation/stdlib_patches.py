@@ -5,8 +5,6 @@ in place. The methods of `datetime` cannot be replaced, because it is a C type. 
 class, which a test must patch into each module that uses `datetime`.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from asyncio import events

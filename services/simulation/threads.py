@@ -5,21 +5,17 @@ it later. So a node's threaded code runs unchanged in a simulation. If an event 
 simulation stalls that loop for the duration of the call, as in a real process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import queue
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # typed, but without a py.typed marker
 
 from mufakat_server.common.system.runtime import settle
 
 from .loop import Process, WorldLoop
-
-Item = TypeVar("Item")
 
 #: Range of the scheduling delay of a runnable thread, in microseconds.
 SWITCH_US = (1, 40)
@@ -149,7 +145,7 @@ class _Waiters:
             self.wake_one()
 
 
-class SimulatedQueue(Generic[Item]):
+class SimulatedQueue[Item]:
     """See `common.threads.Queue`."""
 
     def __init__(self, threads: SimulatedThreads, size_max: int) -> None:

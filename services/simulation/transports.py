@@ -5,8 +5,6 @@ below a transport. `tests/simulation/simulator_tests/test_sockets.py` runs the s
 sockets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -78,7 +76,8 @@ class Sockets:
         port = int(port or here.new_port())
         if port in here.listening:
             raise OSError(errno.EADDRINUSE, f"error while attempting to bind on address ('{host}', {port}): in use")
-        return Server(process, here, port, protocol_factory)
+        # No node calls `close_clients` or `abort_clients`.
+        return Server(process, here, port, protocol_factory)  # type: ignore[abstract]
 
     async def _connect(self, process: Process, host: Any, port: Any) -> Socket:
         address = (await self._network.look_up(process, str(host)))[0]

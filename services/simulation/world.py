@@ -32,8 +32,6 @@ and use the loop's clock.
     heal                       remove all faults
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time
@@ -43,7 +41,7 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import structlog
@@ -57,8 +55,6 @@ from .network import PACKET_BYTES, Host, Network
 from .node import Node
 from .threads import SimulatedThreads
 from .transports import Sockets, close_real_sockets
-
-Result = TypeVar("Result")
 
 CLIENT_PORT = 8000
 SECRET = "a secret of the world's own nodes"
@@ -158,7 +154,7 @@ class World:
         for node in self.nodes.values():
             node.start()
 
-    def run(self, work: Coroutine[Any, Any, Result], *, within_s: float = RUN_SECONDS_MAX) -> Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result], *, within_s: float = RUN_SECONDS_MAX) -> Result:
         """Runs a coroutine in a new client process and returns its result. Raises `WorldFailed` after `within_s`."""
         task = self.new_client().start(work, "run")
         if not self.loop.run_while(lambda: not task.done(), round(within_s * 1_000_000)):

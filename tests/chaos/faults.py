@@ -66,7 +66,7 @@ async def ask(nodes: Nodes, number: int, path: str, body: Any = None) -> Any:
     try:
         async with asyncio.timeout(30), aiohttp.request(method, url, json=body, headers=headers) as response:
             return await response.json() if response.status == 200 else None
-    except (aiohttp.ClientError, TimeoutError):
+    except aiohttp.ClientError, TimeoutError:
         return None
 
 

@@ -143,7 +143,7 @@ class Poster:
                     return answer
                 if response.status not in (503, 504):
                     raise ValueError(f"{url} returned {response.status}: {answer}")
-            except (aiohttp.ClientError, TimeoutError):
+            except aiohttp.ClientError, TimeoutError:
                 pass
             self._node = (self._node + 1) % len(self._addresses)
             await asyncio.sleep(RETRY_SECONDS)

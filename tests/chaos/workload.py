@@ -182,8 +182,7 @@ class Workload:
         client = self._clients[name](self._addresses[name])
         self._note_progress(name, method)
         try:
-            # redis-py uses `asyncio.wait_for`, which can lose a cancellation before Python 3.12.
-            while (self._is_running or method == "receive") and not asyncio.current_task().cancelling():
+            while self._is_running or method == "receive":
                 next_s = time.monotonic() + 2 * pause_s * self._random.random()
                 await step(client, name)
                 await asyncio.sleep(next_s - time.monotonic())

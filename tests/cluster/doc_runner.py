@@ -68,7 +68,7 @@ def is_like(shown: Any, told: Any, field: str = "") -> bool:
         names = told.keys() - ({"replayed"} - shown.keys())
         return shown.keys() == names and all(is_like(shown[name], told[name], name) for name in names)
     if isinstance(shown, list) and isinstance(told, list):
-        return len(shown) == len(told) and all(map(is_like, shown, told))
+        return len(shown) == len(told) and all(map(is_like, shown, told, strict=False))
     if field in VARIES and None not in (shown, told):
         return isinstance(shown, str) == isinstance(told, str)
     return bool(shown == told)
@@ -95,7 +95,7 @@ class DocRunner:
         )
         self.type(CURL)
 
-    def __enter__(self) -> "DocRunner":
+    def __enter__(self) -> DocRunner:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -117,7 +117,7 @@ class DocRunner:
                     self._known.update({field.upper(): str(value) for each in told for field, value in each.items()})
                 if node := re.search(r"^(\w+) stays down", text, re.MULTILINE):
                     self._known["NAME"] = node[1]
-            alike = len(shown) == len(told) and all(map(is_like, shown, told))
+            alike = len(shown) == len(told) and all(map(is_like, shown, told, strict=False))
             assert alike, "\n".join([f"{page} says otherwise:", *commands, *map(json.dumps, told)])
 
     def type(self, typed: str) -> str:

@@ -50,7 +50,7 @@ class Clients:
         self._idle = {kind: threading.Event() for kind in KINDS}
         self._threads = [threading.Thread(target=self._write, args=(kind,), daemon=True) for kind in KINDS]
 
-    def __enter__(self) -> "Clients":
+    def __enter__(self) -> Clients:
         self._may_write.set()
         for thread in self._threads:
             thread.start()
@@ -113,7 +113,7 @@ class Clients:
             port = self.ports[(number + attempt) % len(self.ports)]
             try:
                 status, answer = call(port, path, body, headers=headers, timeout_seconds=TRY_SECONDS_MAX)
-            except (OSError, http.client.HTTPException, json.JSONDecodeError):
+            except OSError, http.client.HTTPException, json.JSONDecodeError:
                 status = 503
             if status == 200 and answer["ok"] is True:
                 with self._lock:

@@ -20,7 +20,7 @@ class Servers:
         self.ports = {f"n{number}": first + number - 1 for number in range(1, 6)}
         self.nodes: dict[str, Node] = {}
 
-    def __enter__(self) -> "Servers":
+    def __enter__(self) -> Servers:
         return self
 
     def __exit__(self, *_) -> None:

@@ -231,7 +231,7 @@ def test_status_lists_the_program_versions_if_they_differ(stubs, monkeypatch):
 # Logs
 
 
-def following(surroundings) -> "subprocess.Popen[str]":
+def following(surroundings) -> subprocess.Popen[str]:
     """Starts `mufakat logs --follow` for the cluster."""
     return subprocess.Popen(
         [*COMMAND, "logs", "--follow"],

@@ -92,7 +92,7 @@ def test_the_check_has_exactly_the_private_members_that_the_node_uses():
 
 @pytest.mark.long
 def test_the_library_uses_no_private_member_of_aiohttp():
-    """The library allows every aiohttp 3 from 3.11 on."""
+    """The library allows every aiohttp 3 from 3.13 on."""
     used = []
     for package in ("mufakat", "mufakat_cli"):
         for tree, module, has_aiohttp in sources(ROOT / "clients/python" / package, package):

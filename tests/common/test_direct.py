@@ -6,7 +6,6 @@ Ordering, timeouts and shutdown must work the same as for requests that the appl
 
 import asyncio
 import socket
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import pairwise
@@ -152,28 +151,6 @@ async def test_a_repeated_request_head_is_not_parsed_again(monkeypatch: pytest.M
             assert await answers(reader, 1) == [f"/direct/again directly {body.decode()};"]
 
     assert parsed == [post(b"/direct/again", b"first")]
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="aiohttp starts its task at once, so no request is early")
-async def test_heads_are_still_cached_if_the_first_request_arrives_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy node, a new client's request can arrive before aiohttp starts to wait for it."""
-    parsed = []
-    parse, made = RequestHandler.data_received, HttpConnection.connection_made
-    early = post(b"/direct/early", b"0")
-    monkeypatch.setattr(
-        HttpConnection, "connection_made", lambda self, transport: (made(self, transport), self.data_received(early))
-    )
-    monkeypatch.setattr(RequestHandler, "data_received", lambda self, data: (parsed.append(data), parse(self, data)))
-    monkeypatch.setattr("mufakat_server.common.net.http_connection._heads", {})
-    async with connected() as (_, reader, writer):
-        assert await answers(reader, 1) == ["/direct/early by the application 0;"]
-        for body in (b"1", b"2", b"3"):
-            writer.write(post(b"/direct/early", body))
-
-            assert await answers(reader, 1) == [f"/direct/early directly {body.decode()};"]
-
-    # aiohttp calls its parser with empty data after it has handled a request.
-    assert [each for each in parsed if each] == [early, post(b"/direct/early", b"1")]
 
 
 async def test_a_partial_head_after_an_early_request_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:

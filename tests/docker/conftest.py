@@ -22,7 +22,7 @@ ENVIRON = {
     "COMPOSE_PROJECT_NAME": PROJECT,
 }
 
-BASE_IMAGE_DEFAULT = "python:3.13-slim"
+BASE_IMAGE_DEFAULT = "python:3.14-slim"
 
 #: The name of the image that the compose files build.
 IMAGE = "mufakat:local"

@@ -7,7 +7,7 @@ made_here=mufakat-base:local
 
 has_image() { docker image inspect "$1" > /dev/null 2>&1; }
 
-if docker version > /dev/null 2>&1 && [ -z "${MUFAKAT_BASE_IMAGE:-}" ] && ! has_image python:3.13-slim; then
+if docker version > /dev/null 2>&1 && [ -z "${MUFAKAT_BASE_IMAGE:-}" ] && ! has_image python:3.14-slim; then
   if make --silent docker/wheels/pip.conf && { has_image "$made_here" || docker/base-image.sh "$made_here"; }; then
     export MUFAKAT_BASE_IMAGE=$made_here
   fi

@@ -11,7 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 sandbox=tests/kubernetes/sandbox.sh
 repository=${REPOSITORY:-mufakat-test}
 release=0.4.0+eca1a505
-base=${MUFAKAT_BASE_IMAGE:-python:3.13-slim}
+base=${MUFAKAT_BASE_IMAGE:-python:3.14-slim}
 
 fail() { echo "$1" >&2; exit 1; }
 has_image() { docker image inspect "$1" > /dev/null 2>&1; }

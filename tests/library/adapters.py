@@ -66,7 +66,7 @@ class Process:
     def output(self) -> str:
         return self.log.read_text("utf-8", "replace")
 
-    def __enter__(self) -> "Process":
+    def __enter__(self) -> Process:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -31,10 +31,10 @@ class InThreads:
     def __init__(self, wrapped: Any) -> None:
         self.wrapped = wrapped
 
-    def cache(self) -> "InThreads":
+    def cache(self) -> InThreads:
         return InThreads(self.wrapped.cache())
 
-    def queue(self, name: str) -> "InThreads":
+    def queue(self, name: str) -> InThreads:
         return InThreads(self.wrapped.queue(name))
 
     def cached(self, **options: Any) -> Callable[..., Any]:

@@ -191,7 +191,7 @@ async def concurrently(work: Coroutine[Any, Any, Any]) -> AsyncIterator[asyncio.
         await asyncio.gather(task, return_exceptions=True)
 
 
-async def first_of(messages: AsyncGenerator[Any, None], node: ScriptedNode, *payloads: Any) -> mufakat.Message[Any]:
+async def first_of(messages: AsyncGenerator[Any], node: ScriptedNode, *payloads: Any) -> mufakat.Message[Any]:
     """Delivers the payloads to the consumer `messages`, and returns its first message."""
     coming = asyncio.create_task(anext(messages))
     await node.deliver(*payloads)

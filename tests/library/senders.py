@@ -12,7 +12,7 @@ from tests.library.paths import InThreads
 class SyncSender(InThreads):
     """A sync client or queue with the asyncio interface."""
 
-    def queue(self, name: str, **options: Any) -> "SyncSender":
+    def queue(self, name: str, **options: Any) -> SyncSender:
         return SyncSender(self.wrapped.queue(name, **options))
 
     def draft(self, payload: Any, **options: Any) -> mufakat.Draft:

@@ -101,7 +101,7 @@ def test_each_frame_has_a_new_mask_from_the_operating_system(entropy):
             server.sendall(frame(0x81, RESPONSE))
             ask(client)
             head, mask, payload = received.read(2), received.read(4), received.read(2)
-            assert (head, bytes(map(int.__xor__, payload, mask))) == (b"\x81\x82", b"[]")
+            assert (head, bytes(map(int.__xor__, payload, mask, strict=False))) == (b"\x81\x82", b"[]")
             masks.append(mask)
 
         assert sorted(masks) == sorted(entropy[start : start + 4] for start in range(0, len(entropy), 4))

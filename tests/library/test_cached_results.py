@@ -8,7 +8,7 @@ from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -21,7 +21,6 @@ import mufakat.sync
 if TYPE_CHECKING:
     from sqlite3 import Connection  # noqa: F401  # named in the annotations below, which are strings
 
-Anything = TypeVar("Anything")
 DAY = date(2026, 1, 2)
 
 

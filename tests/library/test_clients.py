@@ -7,16 +7,14 @@ import sys
 import warnings
 from asyncio.subprocess import PIPE, STDOUT
 from collections.abc import AsyncGenerator, Iterator
-from concurrent.futures import wait
-from threading import Event, current_thread
+from threading import current_thread
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _client_base, _threads
+from mufakat import _client_base
 from tests.helpers import eventually
 from tests.library.scripted import ScriptedNode, given, granted, scripted
 
@@ -128,7 +126,7 @@ async def test_forked_child_can_use_the_client_without_affecting_its_parent():
         assert 1 == len(node.of("lock.release"))
 
 
-#: Imitates macOS, where a child does not inherit a kqueue. Python closes its object since 3.12.1.
+#: Imitates macOS, where a child does not inherit a kqueue. Python closes its object.
 WITHOUT_SELECTORS = """
 import os, selectors, sys
 import mufakat.sync
@@ -155,10 +153,9 @@ else:
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="needs epoll")
-@pytest.mark.parametrize("lose", ["each.close()", "os.close(each.fileno())"])
-async def test_forked_child_can_use_a_client_whose_selector_it_has_not_inherited(lose):
+async def test_forked_child_can_use_a_client_whose_selector_it_has_not_inherited():
     # This handler must run before the library's.
-    first = f"import os; os.register_at_fork(after_in_child=lambda: [{lose} for each in made])"
+    first = "import os; os.register_at_fork(after_in_child=lambda: [each.close() for each in made])"
     async with scripted() as (_, node):
         assert "" == await output_of(first + WITHOUT_SELECTORS, node, "-W", "ignore::DeprecationWarning")
 
@@ -200,7 +197,7 @@ def test_async_generators_can_send_requests_during_loop_shutdown(node):
     client = mufakat.connect(node)
     left = []
 
-    async def rows() -> AsyncGenerator[int, None]:
+    async def rows() -> AsyncGenerator[int]:
         try:
             yield 1
         finally:
@@ -237,29 +234,6 @@ async def test_stop_iteration_in_a_load_function_reaches_the_caller():
             assert "StopIteration()" == await asyncio.to_thread(read)
 
         assert {"key": "a", "lease": 7} == (await node.wait_asked("cache.delete")).body
-
-
-@pytest.mark.long
-async def test_thread_that_wakes_periodically_still_gets_its_response(monkeypatch):
-    """On Windows, the periodic wakeups are the only way for Ctrl-C to interrupt a wait."""
-    monkeypatch.setattr(_threads, "WAKEUP_SECONDS", 0.001)
-    looked_up = Event()
-
-    def look(*waits: Any) -> Any:
-        done = wait(*waits)
-        if done.not_done:
-            looked_up.set()
-        return done
-
-    monkeypatch.setattr(_threads, "wait", look)
-    async with scripted() as (_, node):
-        with mufakat.sync.connect(node.address) as mk:
-            reading = asyncio.create_task(asyncio.to_thread(mk.cache().get, "a"))
-            asked = await node.wait_asked("cache.get")
-            assert await asyncio.to_thread(looked_up.wait, 10)
-            await asked.answer(hit=True, val=7)
-
-            assert 7 == await reading
 
 
 async def test_payload_iterator_runs_in_the_calling_thread():

@@ -286,7 +286,7 @@ def test_a_busy_subscription_does_not_starve_another_one_of_its_connection():
             network, nodes = cluster.world.network, cluster.world.hosts("nodes")
             for host in set(network.hosts.values()) - set(nodes):
                 network.link(nodes[0], host).bytes_per_s = 125_000_000
-            await asyncio.gather(*map(work, counts, counts.values()))
+            await asyncio.gather(*map(work, counts, counts.values(), strict=False))
 
     with simulated_cluster(1) as cluster:
         cluster.run(story())

@@ -69,7 +69,7 @@ class Shop:
                         async with http.request(method, f"http://{host}:{PORT}{path}", **more) as answer:
                             if answer.status < 500:
                                 return answer.status, await answer.text()
-                    except (ClientError, TimeoutError):
+                    except ClientError, TimeoutError:
                         await asyncio.sleep(0.1)
 
     async def order(self, name: str, count: int = 1) -> bool:

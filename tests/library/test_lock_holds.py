@@ -218,7 +218,7 @@ async def test_abandoned_async_generator_releases_its_own_hold():
         lock = client.lock("a", shared=True)
         tokens = asyncio.Queue[int]()
 
-        async def lines() -> AsyncGenerator[int, None]:
+        async def lines() -> AsyncGenerator[int]:
             async with lock as held:
                 yield held.token
 
@@ -247,7 +247,7 @@ async def test_lock_of_an_abandoned_async_generator_can_be_acquired_again():
     """Python closes the generator a little later, which must not be reported as a deadlock."""
     async with scripted(lock_acquire=grant_with_new_token) as (client, node):
 
-        async def lines() -> AsyncGenerator[int, None]:
+        async def lines() -> AsyncGenerator[int]:
             async with client.lock("a") as held:
                 yield held.token
 

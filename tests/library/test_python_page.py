@@ -99,7 +99,6 @@ async def test_shop_example_exits_silently_on_ctrl_c(node, other, tmp_path, monk
         assert 0 == await process.wait()
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="this console takes no blocks from a pipe")
 @pytest.mark.parametrize("examples", [EXAMPLES, RECIPES], ids=["clients/python-library.md", "guides/recipes.md"])
 async def test_examples_can_be_pasted_into_the_asyncio_console(node, examples):
     async with python(node, "-m", "asyncio") as process:

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import date
 from enum import Enum
-from typing import Annotated, Any, Generic, Literal, NewType, Protocol, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NewType, Protocol, TypedDict, TypeVar
 from uuid import UUID
 
 import msgspec
@@ -66,7 +66,7 @@ class Order(pydantic.BaseModel):
     day: date
 
 
-class Box(pydantic.BaseModel, Generic[Item]):
+class Box[Item](pydantic.BaseModel):
     item: Item
 
 

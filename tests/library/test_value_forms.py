@@ -60,7 +60,7 @@ def test_dict_that_only_resembles_bytes_stays_a_dict(value):
 
 
 @dataclass
-class Box(Generic[Item]):
+class Box(Generic[Item]):  # noqa: UP046
     item: Item
 
 
@@ -214,13 +214,13 @@ class Refund:
 
 
 @pydantic.dataclasses.dataclass
-class Positive(Generic[Item]):
+class Positive(Generic[Item]):  # noqa: UP046
     cents: pydantic.PositiveInt
 
 
 @dataclass
 class Tree:
-    children: "list[Tree]"
+    children: "list[Tree]"  # noqa: UP037
     refund: Refund | None = None
 
 

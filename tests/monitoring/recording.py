@@ -126,7 +126,7 @@ class Recording:
         try:
             async with session.get(f"{self._world.url(node)}/metrics", raise_for_status=True) as response:
                 text = await response.text() + "up 1\n"
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             text = "up 0\n"
         used = [line for line in text.splitlines() if re.split("[{ ]", line, maxsplit=1)[0] in WORDS_IN_RULES]
         target = {"job": self.job, "cluster": "test", "instance": node}

@@ -245,7 +245,7 @@ def test_an_editable_installation_of_a_clone_has_the_command(clone, tmp_path):
 @pytest.mark.nightly
 def test_an_editable_installation_exposes_only_the_public_packages(clone, tmp_path):
     """Without `__init__.py`, the application's `services` would lose against any `services` on Python's path.
-    Python 3.11 reads `.pth` files in the encoding of the locale."""
+    The path is not ASCII, so the `.pth` file must not depend on the locale."""
     clone = shutil.copytree(clone, tmp_path / "José", symlinks=True)
     python = install(tmp_path / "venv", "--editable", clone, "--editable", clone / LIBRARY.folder) / "bin" / "python"
     names = ("mufakat", "mufakat_cli", PACKAGE, "services", "common", "raft", "release", "tests", "examples", "docs")

@@ -28,7 +28,7 @@ DEV = [*TEST, *EXTRAS["dev"]]
 #: The supported Python versions and systems, as environments for markers.
 PLATFORMS = [
     {"python_version": python, "python_full_version": f"{python}.0", "sys_platform": name, "platform_machine": cpu}
-    for python in ("3.11", "3.12", "3.13", "3.14", "3.15")
+    for python in ("3.14", "3.15")
     for name, cpu in (("linux", "x86_64"), ("darwin", "arm64"), ("darwin", "x86_64"), ("win32", "AMD64"))
 ]
 each_platform = pytest.mark.parametrize("platform", PLATFORMS, ids=lambda platform: " ".join(platform.values()))
@@ -72,9 +72,10 @@ def test_the_lock_files_satisfy_pyproject(platform):
 
 
 @each_platform
-def test_the_package_of_an_optional_feature_is_installed_where_it_has_wheels(platform):
-    """The tests of this feature are skipped without the package, so they would not notice a wrong marker."""
-    assert ("theine-core" in pins("run.txt", platform)) == (platform["python_version"] != "3.15")
+@pytest.mark.parametrize("name", ["python-neo-lzf", "theine-core"])
+def test_a_package_is_installed_where_it_has_wheels(name, platform):
+    """The other tests run on one platform, so they would not notice a wrong marker."""
+    assert (name in pins("run.txt", platform)) == (platform["python_version"] != "3.15")
 
 
 def test_the_main_tests_install_no_browser_site_builder_or_type_checker():

@@ -227,7 +227,7 @@ def test_a_failed_release_leaves_the_repository_as_the_developer_left_it(clone, 
 
 @pytest.mark.parametrize("field", ["License-Expression: MIT AND GPL-3.0-only", "License: Ask us", "Summary: None"])
 def test_an_unknown_licence_stops_the_release(field, tmp_path):
-    folder = tmp_path / "lib/python3.11/site-packages/odd-1.0.dist-info"
+    folder = tmp_path / "lib/python3.14/site-packages/odd-1.0.dist-info"
     folder.mkdir(parents=True)
     (folder / "METADATA").write_text(f"Name: odd\nVersion: 1.0\n{field}\n")
 

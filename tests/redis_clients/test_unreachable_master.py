@@ -57,7 +57,7 @@ class Route:
         try:
             node_reader, node_writer = await asyncio.open_connection("127.0.0.1", self.target)
             await asyncio.gather(copy(reader, node_writer), copy(node_reader, writer))
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             writer.close()
 
 

@@ -46,7 +46,7 @@ def run_until(step: int, work: Callable[[], object]) -> Run:
     return Run(steps[:-1], steps[-1]) if code else Run(steps, "")
 
 
-def _run(steps: "Steps", work: Callable[[], object]) -> None:
+def _run(steps: Steps, work: Callable[[], object]) -> None:
     """Runs in the child process and never returns."""
     try:
         steps.install()

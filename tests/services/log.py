@@ -61,7 +61,7 @@ class Log(MachineLog):
         data = encode_command(command, idempotency_key=key, fingerprint=mark)
         return self.apply(data, passed_ms)
 
-    def restored(self) -> "Log":
+    def restored(self) -> Log:
         """Returns a copy of this log with a state machine that was restored from a snapshot."""
         twin = Log(self.group)
         twin.machine.restore(list(self.machine.snapshot()))

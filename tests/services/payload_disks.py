@@ -48,16 +48,16 @@ class QueueDisk:
         with self._open() as storage:
             storage.write([Persist(HardState(TERM), tuple(added))])
 
-    def run(self, *commands) -> "QueueDisk":
+    def run(self, *commands) -> QueueDisk:
         self._write(EntryKind.COMMAND, [encode_command(each) for each in commands])
         return self
 
-    def send(self, count: int, size: int = 600) -> "QueueDisk":
+    def send(self, count: int, size: int = 600) -> QueueDisk:
         ids = range(self._sent + 1, self._sent + count + 1)
         self._sent += count
         return self.run(*(Enqueue("q", payload(each, size)) for each in ids))
 
-    def snapshot(self, *, is_finished: bool = True) -> "QueueDisk":
+    def snapshot(self, *, is_finished: bool = True) -> QueueDisk:
         """Takes a snapshot and frees the unused files. An unfinished snapshot writes only its payload files."""
         machine = applied("queue", self.entries)
         meta, state = SnapshotMeta(len(self.entries), TERM, 1_000, MEMBERS), payloads_of(machine)

@@ -6,14 +6,14 @@ runs:
   steps:
     - uses: actions/setup-python@v7
       with:
-        python-version: "3.11"
+        python-version-file: .python-version
         cache: pip
         cache-dependency-path: release/requirements/*.txt
 
     # The tests run as root, but pip uses its cache only for the user who owns it.
     - name: Install the locked packages
       shell: bash
-      run: make .venv/.installed-dev PYTHON=python3.11
+      run: make .venv/.installed-dev
 
     # The tests start their own servers, so the services of these packages are stopped.
     - name: Install Prometheus and Redis, and fetch the base image
@@ -22,7 +22,7 @@ runs:
         sudo apt-get update
         sudo apt-get install --yes --no-install-recommends prometheus redis-server fonts-dejavu-core
         sudo systemctl stop prometheus redis-server
-        docker pull python:3.13-slim
+        docker pull python:3.14-slim
 
     - name: Check that no test lacks a program or a permission
       shell: bash

@@ -1,7 +1,5 @@
 """Ends the lock requests of a closing client. A later grant would stay held, because nothing could release it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,12 +1,10 @@
 """Helpers for the Celery, taskiq and dogpile.cache adapters."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from ._arguments import group_of
 from ._client_base import ClientBase
@@ -19,7 +17,6 @@ PAUSE_SECONDS = 1.0
 #: The header or label with the message group of a task. Celery's own `group` is the id of a set of tasks.
 GROUP_LABEL = "mufakat_group"
 
-Decoded = TypeVar("Decoded")
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -67,7 +64,7 @@ async def retry_unknown(message: Message[Any], task: object) -> None:
         logger.warning("%r %s: %s", message, outcome, reason)
 
 
-def decoded(message: Message[Any], decode: Callable[[Any], Decoded], client: ClientBase) -> Decoded | None:
+def decoded[Decoded](message: Message[Any], decode: Callable[[Any], Decoded], client: ClientBase) -> Decoded | None:
     """Returns `decode(payload)`. If that raises, the message becomes a dead letter and the result is None."""
     try:
         return decode(message.payload)

@@ -1,9 +1,7 @@
 """Inspects a worker function at its registration: whether a call runs it, and the type of its payload."""
 
-from __future__ import annotations
-
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -70,15 +68,10 @@ def _subject(parameter: inspect.Parameter, name: str) -> str:
 
 
 def _first_parameter(function: Callable[..., Any]) -> inspect.Parameter | None:
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        # By default, an unknown name in any other annotation would raise an error.
-        options["annotation_format"] = Format.FORWARDREF
     try:
-        first = next(iter(inspect.signature(function, **options).parameters.values()), None)
-    except (TypeError, ValueError):
+        # By default, an unknown name in any other annotation would raise an error.
+        first = next(iter(inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()), None)
+    except TypeError, ValueError:
         # Some built-in functions have no signature.
         return None
     return first if first and first.kind in (first.POSITIONAL_ONLY, first.POSITIONAL_OR_KEYWORD) else None
@@ -96,9 +89,10 @@ def _called_by(function: Any) -> Any:
 def _annotated_by(function: Any) -> Any:
     """Returns the function from which `inspect.signature` has taken the annotations."""
     function = inspect.unwrap(function)
-    if inspect.isroutine(function):
-        return function
-    return _annotated_by(function.func if isinstance(function, partial) else _called_by(function))
+    # `isroutine` is also true for a `partial`, because that is a descriptor.
+    if isinstance(function, partial):
+        return _annotated_by(function.func)
+    return function if inspect.isroutine(function) else _annotated_by(_called_by(function))
 
 
 def _resolved(annotation: Any, function: Any) -> Any:

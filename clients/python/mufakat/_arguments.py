@@ -3,14 +3,11 @@
 Each error names the argument and explains how to correct it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 from math import inf, isfinite
 from numbers import Real
-from typing import TypeVar
 from urllib.parse import urlsplit
 
 from ._encoding import is_model
@@ -20,8 +17,6 @@ KEY_MAX = 128
 #: Maximum number of unacknowledged messages per consumer that the cluster supports.
 CONCURRENCY_MAX = 1_000_000
 
-Each = TypeVar("Each")
-
 
 def text(value: object, name: str) -> str:
     if not isinstance(value, str):
@@ -30,7 +25,7 @@ def text(value: object, name: str) -> str:
     return value
 
 
-def several(values: Iterable[Each], name: str) -> Iterable[Each]:
+def several[Each](values: Iterable[Each], name: str) -> Iterable[Each]:
     """Raises `TypeError` for a single string or bytes, because iterating would yield the characters or numbers."""
     if isinstance(values, str):
         raise TypeError(f'`{name}` is a single string, but must be a list: {name}=["{values:.40}"].')
@@ -39,7 +34,7 @@ def several(values: Iterable[Each], name: str) -> Iterable[Each]:
     return values
 
 
-def several_payloads(payloads: Iterable[Each]) -> Iterable[Each]:
+def several_payloads[Each](payloads: Iterable[Each]) -> Iterable[Each]:
     """Like `several`, but also refuses a record, because iterating would yield its keys or fields."""
     is_named_tuple = isinstance(payloads, tuple) and hasattr(payloads, "_fields")
     if isinstance(payloads, Mapping) or is_named_tuple or is_model(type(payloads)):

@@ -116,7 +116,7 @@ class ClientBase:
         self.lock_breaker: Breaker = Breaker(self.unbound_calls, "The lock service", "lock.acquire", probe)
         #: The event loop that owns this state. The first call sets it.
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._with_loop: AsyncGenerator[None, None] | None = None
+        self._with_loop: AsyncGenerator[None] | None = None
 
     def new_calls(self) -> Calls:
         """Returns a request sender with connections of its own. Another thread may use it in its own event loop."""
@@ -160,7 +160,7 @@ class ClientBase:
         with suppress(StopIteration):
             self._with_loop.asend(None).send(None)
 
-    async def _close_with_loop(self, calls: Calls) -> AsyncGenerator[None, None]:
+    async def _close_with_loop(self, calls: Calls) -> AsyncGenerator[None]:
         try:
             yield
         finally:

@@ -5,8 +5,6 @@ A subclass of `str`, `int` or `float` is encoded as its base class, as in `json.
 its fields. pydantic is not imported, because it is not a required dependency.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -83,7 +81,7 @@ def _has_lost(sent: Any, restored: Any) -> bool:
     if isinstance(sent, dict) and isinstance(restored, dict):
         return len(sent) != len(restored) or _has_lost([*sent.items()], [*restored.items()])
     if isinstance(sent, list | tuple | set | frozenset) and isinstance(restored, list | tuple | set | frozenset):
-        return any(map(_has_lost, sent, restored))
+        return any(map(_has_lost, sent, restored, strict=False))
     if isinstance(sent, datetime | time):
         return has_seconds(sent.utcoffset())
     return isinstance(sent, bytes | bytearray)

@@ -1,7 +1,5 @@
 """Lists the fields of a dataclass, an attrs class, a `Struct` or a named tuple, and says which can hold bytes."""
 
-from __future__ import annotations
-
 import dataclasses
 from _thread import RLock
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ all, and no new node can join the group afterwards. To detect the exit of the te
 process id. Waiting for a pipe to close would not work, because a process forked from the tests would keep it open.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A registered worker function, and its call in a task or in a thread."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

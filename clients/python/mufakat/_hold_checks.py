@@ -5,8 +5,6 @@ them to other owners at once, and the next renewal may be hours away. Tokens ris
 the highest token is missing if any hold is. One request therefore covers all holds that were confirmed before.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

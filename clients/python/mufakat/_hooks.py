@@ -3,8 +3,6 @@
 A middleware only observes. Its errors are logged, and it can neither stop an operation nor change its result.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

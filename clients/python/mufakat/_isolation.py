@@ -16,15 +16,13 @@ A consumer is *nested* while the handler of a running message reads from it. A n
 because its handler would then wait for the suspect, while the suspect waits for that handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 from ._last_attempt import LastAttempt
@@ -41,7 +39,6 @@ WAVE_SECONDS_MAX = 1.0
 #: The suspects of the latest wave may delay the other consumers for this time. Then those consumers go first.
 TURN_SECONDS = 10.0
 
-Received = TypeVar("Received")
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -181,7 +178,9 @@ class Isolation:
         """True if the caller runs inside the handler of a running message of this client."""
         return any(isolation is self and _is_running(each()) for isolation, each in _ENTERED.get())
 
-    async def receive(self, member: Member, receiving: Callable[[], Awaitable[Received]]) -> Received | None:
+    async def receive[Received](
+        self, member: Member, receiving: Callable[[], Awaitable[Received]]
+    ) -> Received | None:
         """Waits until no suspect runs, then awaits `receiving()`. Returns None if a new suspect interrupts that."""
         while self.is_active:
             await self._line.wait(member)

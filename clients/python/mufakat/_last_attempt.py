@@ -8,8 +8,6 @@ A message is marked only while it runs alone, because a crash then has no other 
 together become suspects, and then run alone (see `_isolation`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Renews the locks of one client. Locks that are due together share a request, so that many locks cost little."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

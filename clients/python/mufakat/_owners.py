@@ -5,8 +5,6 @@ web framework runs each request in a new context, so the requests that share a p
 So are the calls that a thread pool makes directly, as in `pool.submit(lock.__enter__)`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -2,25 +2,15 @@
 
 from __future__ import annotations
 
-import typing
 from itertools import starmap
 from types import NoneType, UnionType
-from typing import TYPE_CHECKING, Annotated, Any, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgspec
 
 from ._encoding import encode
 from ._fields import fields_of
 from ._values import as_stored, check_type, from_stored
-
-if TYPE_CHECKING:
-    # Every type checker knows this module, so it need not be installed.
-    from typing_extensions import TypeVar
-
-    #: The payload type of a queue. With the default, a plain `Queue` is a valid annotation.
-    Carried = TypeVar("Carried", default=Any)
-else:
-    Carried = typing.TypeVar("Carried")
 
 #: Values of many classes arrive as one of these, so a difference from the sent class proves no mistake.
 _PLAIN = frozenset({NoneType, bool, int, float, str, bytes, bytearray, list, tuple, set, frozenset, dict})
@@ -79,7 +69,7 @@ def _has_classes_of(restored: Any, sent: Any) -> bool:
         fields = ((getattr(restored, name, None), getattr(sent, name, None)) for name in fields_of(kind))
         return all(starmap(_has_classes_of, fields))
     if kind in (list, tuple) and isinstance(sent, list | tuple):
-        return all(map(_has_classes_of, restored, sent))
+        return all(map(_has_classes_of, restored, sent, strict=False))
     if kind is dict and isinstance(sent, dict):
         return all(_has_classes_of(value, sent[key]) for key, value in restored.items() if key in sent)
     return True
@@ -129,7 +119,7 @@ def _is_within(member: Any, wider: Any) -> bool:
         # A protocol or a type variable does not support this check.
         return True
     parts, wider_parts = get_args(member), get_args(wider)
-    return len(parts) != len(wider_parts) or all(map(_accepts, wider_parts, parts))
+    return len(parts) != len(wider_parts) or all(map(_accepts, wider_parts, parts, strict=False))
 
 
 def _name_of(kind: Any) -> str:

@@ -5,8 +5,6 @@ before msgspec converts the rest of the value. pydantic cannot read their JSON i
 with the names of the fields instead of their aliases, and with bytes as base64.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The requests that enqueue messages, which `Queue` and `Client` share."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Iterable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The queues that a consumer receives from: one queue, a list of queues, or all queues with a prefix."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

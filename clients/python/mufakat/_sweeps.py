@@ -1,7 +1,5 @@
 """Runs a redrive, purge or delete to its end. On a large queue, that takes longer than the timeout of one call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from itertools import count

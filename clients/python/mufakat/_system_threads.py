@@ -6,8 +6,6 @@ would seem to be async code, and a second loop could not start. A busy greenlet 
 gevent's own objects belong to one thread's *hub*, which schedules its greenlets. `Hub` passes work to that thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys
@@ -17,9 +15,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from importlib import import_module
 from threading import Condition, Thread
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
 def has_greenlets() -> bool:
@@ -71,7 +67,7 @@ def start_thread(function: Callable[[], object], name: str) -> Callable[[], obje
     return join
 
 
-async def in_new_thread(function: Callable[[], Result], name: str) -> Result:
+async def in_new_thread[Result](function: Callable[[], Result], name: str) -> Result:
     """Like `asyncio.to_thread`, whose thread pool rejects all work after the main thread has returned."""
     future: Future[Result] = shared_future()
     waiting = asyncio.wrap_future(future)
@@ -86,7 +82,7 @@ def shared_future() -> Future[Any]:
     return future
 
 
-def fulfil(future: Future[Result], function: Callable[[], Result]) -> None:
+def fulfil[Result](future: Future[Result], function: Callable[[], Result]) -> None:
     """Sets the future to the outcome of the function. Does nothing if the future was cancelled."""
     if future.set_running_or_notify_cancel():
         try:
@@ -106,7 +102,7 @@ class Hub:
         """Runs the function in a new greenlet of this hub. Any thread may call this method."""
         self._loop.run_callback_threadsafe(self._gevent.spawn, function, *arguments)
 
-    def run(self, work: Coroutine[Any, Any, Result], loop: asyncio.AbstractEventLoop) -> Future[Result]:
+    def run[Result](self, work: Coroutine[Any, Any, Result], loop: asyncio.AbstractEventLoop) -> Future[Result]:
         """Like `asyncio.run_coroutine_threadsafe`, but the future completes in this hub, so greenlets can wait."""
         future = Future[Result]()
         task: asyncio.Task[Result]

@@ -1,18 +1,14 @@
 """Task helpers: background tasks that outlive their caller, and cancellation of an `async with` block."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine
 from inspect import getargvalues
 from itertools import pairwise
 from traceback import walk_tb
-from typing import Any, TypeVar
+from typing import Any
 
 from .errors import MufakatError
-
-Result = TypeVar("Result")
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -23,7 +19,7 @@ class Background:
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[object]] = set()
 
-    def start(self, work: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
+    def start[Result](self, work: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
         task = asyncio.create_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._on_done)

@@ -5,8 +5,6 @@ because Python always joins its threads at exit. Under gevent, the event loop ha
 functions run in greenlets of the caller's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging
@@ -17,7 +15,7 @@ from _queue import Empty, SimpleQueue
 from _thread import RLock
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError, Future, wait
+from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -25,13 +23,11 @@ from heapq import heappop, heappush
 from math import inf
 from threading import Thread
 from time import monotonic
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from ._system_threads import Hub, check_no_eventlet, has_greenlets, original, start_thread
 from .errors import Unavailable
-
-Result = TypeVar("Result")
 
 #: Under gevent: the hub of the thread that called the sync client.
 _HUB: ContextVar[Hub | None] = ContextVar("mufakat_hub", default=None)
@@ -40,9 +36,6 @@ OWN_THREAD_ERROR = (
     "A blocking call in the sync client's own thread would deadlock. Write the worker without `async`, so that it "
     "runs in a separate thread, or create the client with `mufakat.connect`."
 )
-
-#: Waiting threads wake up at this interval, because Ctrl-C does not interrupt a wait on Windows before Python 3.14.
-WAKEUP_SECONDS = 0.1 if sys.platform == "win32" and sys.version_info < (3, 14) else None
 
 
 #: A thread of a pool ends after this time without work.
@@ -53,7 +46,7 @@ UNCOLLECTED_THREADS_MAX = 16
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
-class Call(Generic[Result]):
+class Call[Result]:
     """One call of a function in a thread. One task at a time may wait for it."""
 
     __slots__ = ("_error", "_has_ended", "_pending", "_result", "_waiter")
@@ -151,7 +144,7 @@ class Threads:
         self._woken: SimpleQueue[None] | None = None
         self._is_closed = False
 
-    def call(self, function: Callable[[], Result]) -> Call[Result]:
+    def call[Result](self, function: Callable[[], Result]) -> Call[Result]:
         """Runs the function in a thread. Raises `RuntimeError` if the system refuses to start that thread."""
         self._loop = self._loop or asyncio.get_running_loop()
         call = Call(function)
@@ -306,15 +299,13 @@ class _LoopThread:
         Otherwise, closing a transport in the child would also remove it from the parent's selector.
         """
         descriptors = {key.fd for key in self._selector.get_map().values()}
-        # A child does not inherit a kqueue. Since Python 3.12.1, its object is then closed and has no descriptor.
+        # A child does not inherit a kqueue. Its object is then closed and has no descriptor.
         with suppress(ValueError):
             descriptors.add(self._selector.fileno())
         nothing = os.open(os.devnull, os.O_RDWR)
-        for each in descriptors - {nothing}:
+        for each in descriptors:
             os.dup2(nothing, each, inheritable=False)
-        # In an older Python, the kqueue's object will close its former number, so that number must stay in use.
-        if nothing not in descriptors:
-            os.close(nothing)
+        os.close(nothing)
         self.loop.set_exception_handler(lambda *_: None)
 
     def _thread_main(self) -> None:
@@ -344,7 +335,7 @@ class Portal:
         #: Guards `_thread` and `is_stopped`. Reentrant, because a finalizer may start a coroutine while it is held.
         self._lock = RLock()
 
-    def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Runs the coroutine and returns its result. An interruption such as Ctrl-C cancels the coroutine.
 
         Raises:
@@ -356,7 +347,7 @@ class Portal:
             raise RuntimeError(OWN_THREAD_ERROR)
         return self._wait(self.begin(work))
 
-    def run_with(
+    def run_with[Result](
         self,
         work: Callable[[Callable[[], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
         function: Callable[[], Result],
@@ -378,7 +369,7 @@ class Portal:
         future.add_done_callback(lambda _: asked.put(None))
         answer = None
         try:
-            while (answer := _next(asked)) is not None:
+            while (answer := asked.get()) is not None:
                 self._call_soon(_settle, answer, function())
                 answer = None
         except BaseException as error:
@@ -389,7 +380,7 @@ class Portal:
             raise
         return self._wait(future)
 
-    def begin(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
+    def begin[Result](self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Starts the coroutine without waiting for it. Raises `Unavailable` if the portal was stopped."""
         hub = Hub() if has_greenlets() and not self.is_own_thread() else None
         before = _HUB.set(hub)
@@ -416,7 +407,7 @@ class Portal:
     def is_own_thread(self) -> bool:
         return self._thread is not None and asyncio._get_running_loop() is self._thread.loop
 
-    def each(self, items: AsyncGenerator[Result, None]) -> Iterator[Result]:
+    def each[Result](self, items: AsyncGenerator[Result]) -> Iterator[Result]:
         """Iterates over an async generator from synchronous code."""
 
         async def next_item() -> Result:
@@ -447,10 +438,8 @@ class Portal:
             self._thread.disown()
         self._prepare()
 
-    def _wait(self, future: Future[Result]) -> Result:
+    def _wait[Result](self, future: Future[Result]) -> Result:
         try:
-            while WAKEUP_SECONDS is not None and not future.done():
-                wait((future,), WAKEUP_SECONDS)
             return future.result()
         except CancelledError:
             raise Unavailable("The client was closed.") from None
@@ -477,14 +466,7 @@ def _log_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) ->
         loop.default_exception_handler(context)
 
 
-def _next(items: SimpleQueue[Result]) -> Result:
-    """Like `items.get()`, but Ctrl-C can interrupt it on every platform."""
-    while True:
-        with suppress(Empty):
-            return items.get(timeout=WAKEUP_SECONDS)
-
-
-def _settle(answer: asyncio.Future[Result], result: Result) -> None:
+def _settle[Result](answer: asyncio.Future[Result], result: Result) -> None:
     if not answer.done():
         answer.set_result(result)
 

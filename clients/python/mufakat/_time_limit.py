@@ -1,7 +1,5 @@
 """The `timeout` of one job. A coroutine is cancelled. A thread cannot be stopped, so its stack is logged."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -5,8 +5,6 @@ field of a class are base64 text, which the field's type restores. Nothing would
 dict, or in a field of another type, so they are refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from collections import OrderedDict

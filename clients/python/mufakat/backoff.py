@@ -1,7 +1,5 @@
 """Exponential backoff for retries."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import uniform
 

@@ -1,12 +1,10 @@
 """The cache API. Every read is linearizable."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, cast, overload
+from typing import Any, NamedTuple, Protocol, TypedDict, Unpack, cast, overload
 
 import msgspec
 
@@ -29,20 +27,15 @@ WATCHED_MAX = 1_000
 #: Maximum number of keys in one request of `get_many`.
 READ_TOGETHER_MAX = 1_000
 
-Value = TypeVar("Value")
-Result = TypeVar("Result", covariant=True)
-Deleted = TypeVar("Deleted", covariant=True)
-Arguments = ParamSpec("Arguments")
 
-
-class Versioned(NamedTuple, Generic[Value]):
+class Versioned[Value](NamedTuple):
     """A value with its version, returned by `Cache.get_versioned`. An absent key has None and the version 0."""
 
     value: Value
     version: int
 
 
-class CachedFunction(Protocol[Arguments, Result, Deleted]):
+class CachedFunction[**Arguments, Result, Deleted](Protocol):
     """The type of a function with the decorator `Cache.cached`."""
 
     __name__: str
@@ -62,9 +55,6 @@ class _ClassMethod(Protocol):
     def __call__(_, cls: Any, *args: Any, **options: Any) -> Any: ...
 
 
-Method = TypeVar("Method", bound=_Method | _ClassMethod)
-
-
 class CachedOptions(TypedDict, total=False):
     """The options of `Cache.cached`, for its overloads. The implementations have the defaults."""
 
@@ -77,14 +67,19 @@ class CachedOptions(TypedDict, total=False):
     required: bool
 
 
-class Caching(Protocol[Deleted]):
+type AnyMethod = _Method | _ClassMethod
+
+
+class Caching[Deleted](Protocol):
     """The type of the decorator. A method keeps its type, because type checkers bind only plain functions."""
 
     @overload
-    def __call__(self, function: Method, /) -> Method: ...
+    def __call__[Method: AnyMethod](self, function: Method, /) -> Method: ...
 
     @overload
-    def __call__(self, function: Callable[Arguments, Value], /) -> CachedFunction[Arguments, Value, Deleted]: ...
+    def __call__[**Arguments, Value](
+        self, function: Callable[Arguments, Value], /
+    ) -> CachedFunction[Arguments, Value, Deleted]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +116,7 @@ class Cache:
     async def get(self, key: str) -> Any: ...
 
     @overload
-    async def get(self, key: str, *, type: type[Value]) -> Value | None: ...
+    async def get[Value](self, key: str, *, type: type[Value]) -> Value | None: ...
 
     async def get(self, key: str, *, type: Any = Any) -> Any:
         """Returns the value, or None if the key is absent.
@@ -139,7 +134,7 @@ class Cache:
     async def get_versioned(self, key: str) -> Versioned[Any]: ...
 
     @overload
-    async def get_versioned(self, key: str, *, type: type[Value]) -> Versioned[Value | None]: ...
+    async def get_versioned[Value](self, key: str, *, type: type[Value]) -> Versioned[Value | None]: ...
 
     async def get_versioned(self, key: str, *, type: Any = Any) -> Versioned[Any]:
         """Like `get`, but returns the value and its version, for `if_version`. An absent key has the version 0."""
@@ -280,7 +275,7 @@ class Cache:
         """Deletes all values with this tag, even outside this cache's prefix. Returns how many were deleted."""
         return int((await self._ask("cache.invalidate", {"tag": text(tag, "tag")}))["invalidated"])
 
-    async def get_or_set(
+    async def get_or_set[Value](
         self,
         key: str,
         load: Callable[[str], Awaitable[Value]],
@@ -327,10 +322,10 @@ class Cache:
         return call_of
 
     @overload
-    def cached(self, function: Method, /) -> Method: ...
+    def cached[Method: AnyMethod](self, function: Method, /) -> Method: ...
 
     @overload
-    def cached(
+    def cached[**Arguments, Value](
         self, function: Callable[Arguments, Value], /
     ) -> CachedFunction[Arguments, Value, Awaitable[bool]]: ...
 
@@ -417,7 +412,7 @@ class Cache:
         found = [await self.delete(key) for key in invalidation.keys]
         return (invalidation.tag is not None and await self.invalidate(invalidation.tag) > 0) or any(found)
 
-    async def watch(self, key: str | None = None, *, since: str | None = None) -> AsyncGenerator[Change, None]:
+    async def watch(self, key: str | None = None, *, since: str | None = None) -> AsyncGenerator[Change]:
         """Yields future changes of one key, or of all keys under the prefix::
 
             async for change in cache.watch():
@@ -437,7 +432,7 @@ class Cache:
                 for change in changes:
                     yield change
 
-    async def _watch_batches(self, key: str | None, since: str | None) -> AsyncGenerator[list[Change], None]:
+    async def _watch_batches(self, key: str | None, since: str | None) -> AsyncGenerator[list[Change]]:
         """Yields all changes that have arrived at once, so that the sync client switches threads only per batch."""
         what = {"prefix": self._prefix} if key is None else {"key": self._name(key)}
         watching = _Watching(self._client, what, self._prefix, since)

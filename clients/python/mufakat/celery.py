@@ -15,8 +15,6 @@ A task stays in its queue until it ends. If its worker crashes, it becomes a dea
 redelivered instead.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
@@ -522,7 +520,7 @@ def _eta(message: Mapping[str, Any]) -> datetime | None:
     """Returns the due time of a Celery task, or None if the task has no `eta`."""
     try:
         due = datetime.fromisoformat(message["headers"].get("eta"))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # A kombu program may use a header with this name for something else.
         return None
     if due.tzinfo is not None:

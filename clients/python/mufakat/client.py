@@ -15,7 +15,7 @@ from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .caches import Cache
 from .locks import Lock
-from .messages import RETRY, Draft, Payload
+from .messages import RETRY, Draft
 from .middleware import Middleware
 from .queues import Queue, Queues
 
@@ -92,7 +92,7 @@ class Client(ClientBase):
     def queue(self, name: str, *, visibility: float | None = None, retry: Backoff | None = RETRY) -> Queue[Any]: ...
 
     @overload
-    def queue(
+    def queue[Payload](
         self,
         name: str,
         *,
@@ -102,7 +102,7 @@ class Client(ClientBase):
     ) -> Queue[Payload]: ...
 
     @overload
-    def queue(
+    def queue[Payload](
         self,
         name: str,
         *,
@@ -141,7 +141,7 @@ class Client(ClientBase):
     ) -> Queues[Any]: ...
 
     @overload
-    def queues(
+    def queues[Payload](
         self,
         names: Iterable[str] | None = None,
         *,
@@ -153,7 +153,7 @@ class Client(ClientBase):
     ) -> Queues[Payload]: ...
 
     @overload
-    def queues(
+    def queues[Payload](
         self,
         names: Iterable[str] | None = None,
         *,

@@ -7,8 +7,6 @@ the cluster is unavailable, each process computes the value itself. Explicit wri
 error, because other processes would keep using the old value.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os

@@ -17,8 +17,6 @@ The class of an error shows whether the request may have been executed. But afte
 `give_back`, a `reject`, and an `ack` without follow-up messages; see `Message.ack`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

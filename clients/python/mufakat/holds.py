@@ -1,7 +1,5 @@
 """A *hold* stops the deliveries of a message group or of a queue for some time."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from ._arguments import seconds as _seconds

@@ -7,8 +7,6 @@ A lock can have a *period*, a label such as `2026-12-20`, for work that must run
 finished, the period is marked as *done*, and later attempts to lock it raise `AlreadyDone`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping
@@ -18,7 +16,7 @@ from functools import partial
 from math import ceil
 from threading import current_thread, main_thread
 from types import MappingProxyType, TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 from ._arguments import seconds, text
 from ._client_base import ClientBase, Holder
@@ -33,8 +31,6 @@ from ._owners import Caller, is_other_thread
 from ._tasks import Body
 from .backoff import BETWEEN_CALLS
 from .errors import AlreadyDone, Deadlock, LockLost, LockTimeout, MufakatError, Unavailable
-
-Answer = TypeVar("Answer")
 
 #: Safety margin as a fraction of the TTL, because the cluster's clock may run faster than the local clock.
 DRIFT_SHARE = 0.05
@@ -53,7 +49,7 @@ TURNS_TO_CLOSE = 2
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
-async def _for_each(keys: Iterable[str], ask: Callable[[str], Coroutine[Any, Any, Answer]]) -> list[Answer]:
+async def _for_each[Answer](keys: Iterable[str], ask: Callable[[str], Coroutine[Any, Any, Answer]]) -> list[Answer]:
     """Calls `ask` for all keys concurrently. A single key needs no extra task."""
     first, *others = keys
     return await asyncio.gather(ask(first), *map(ask, others)) if others else [await ask(first)]
@@ -390,7 +386,7 @@ class Lock:
                 self._client.owners.end(asker, key)
             raise
 
-    def watch(self) -> AsyncGenerator[list[LockHolder], None]:
+    def watch(self) -> AsyncGenerator[list[LockHolder]]:
         """Yields the current holders of the lock, and yields them again after each change. The list is empty while
         the lock is free. The watch survives node failures, but then skips the changes that it has missed.
 
@@ -472,7 +468,7 @@ class Lock:
                     was_granted = True
                 attempt += 1
                 await self._pause(attempt, until_s)
-        except (LockTimeout, AlreadyDone):
+        except LockTimeout, AlreadyDone:
             raise
         except BaseException as error:
             if was_granted or isinstance(error, Unavailable | asyncio.CancelledError):

@@ -15,7 +15,7 @@ that `_isolation` describes.
 """
 
 from ._consuming.consumer import EXTENDED_MAX, EXTENDED_SHARE, FORGOTTEN_SECONDS, Consumer
-from ._consuming.message import END_SECONDS, REASON_MAX, RETRY, Draft, Message, Payload, reason_of
+from ._consuming.message import END_SECONDS, REASON_MAX, RETRY, Draft, Message, reason_of
 from ._consuming.source import Source
 
 __all__ = [
@@ -28,7 +28,6 @@ __all__ = [
     "Consumer",
     "Draft",
     "Message",
-    "Payload",
     "Source",
     "reason_of",
 ]

@@ -1,7 +1,5 @@
 """The hook for tracing, metrics and error reports. `_hooks` runs it."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 

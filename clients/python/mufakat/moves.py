@@ -1,7 +1,5 @@
 """The methods of `Queue` that make the cluster move messages to another queue."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any

@@ -7,8 +7,6 @@
 The spans follow the semantic conventions for messaging.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any

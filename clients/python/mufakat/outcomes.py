@@ -12,8 +12,6 @@
 | has lost its message | `lost` | was cancelled, or is with another consumer | |
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal

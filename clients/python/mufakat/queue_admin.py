@@ -1,7 +1,6 @@
 """The administration of a queue: its settings, limits, statistics and dead letters, purge and delete."""
 
-from __future__ import annotations
-
+import builtins
 import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -107,7 +106,7 @@ class DeadLetters:
 
     async def list(
         self, limit: int = 100, *, after: str = "", contains: str = "", group: str | None = None
-    ) -> list[DeadLetter]:
+    ) -> builtins.list[DeadLetter]:
         """Returns up to `limit` dead letters, oldest first.
 
         Args:

@@ -4,13 +4,11 @@ A delivered message stays in its queue, and no other consumer gets it while its 
 time. `_working` runs the workers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime
-from typing import Any, Generic, Literal, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Literal, Protocol, overload
 
 from ._annotations import ANNOTATION, check_annotation, check_runs, payload_type
 from ._arguments import concurrency_of, key_of, seconds, several_payloads, text
@@ -18,13 +16,13 @@ from ._client_base import ClientBase
 from ._connection.unsupported import ask_if_supported
 from ._consuming.message import ack_many
 from ._handler import Handler
-from ._payload_types import OF_THE_QUEUE, Carried, received_type, stored_payload
+from ._payload_types import OF_THE_QUEUE, received_type, stored_payload
 from ._sending import enqueue
 from ._values import BATCH_MAX, batches, check_parts, check_type, checked_batches
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .errors import Refused
-from .messages import RETRY, Consumer, Draft, Message, Payload, Source
+from .messages import RETRY, Consumer, Draft, Message, Source
 from .moves import Moving
 from .queue_admin import PAGE_MAX as PAGE_MAX
 from .queue_admin import Administering
@@ -32,15 +30,13 @@ from .queue_admin import DeadLetter as DeadLetter
 from .queue_admin import DeadLetters as DeadLetters
 from .schedules import Scheduling
 
-Arguments = ParamSpec("Arguments")
-Taken = TypeVar("Taken", contravariant=True)
 #: How long a `dedup_id` blocks duplicates: until the message is done, while it waits, or for the `dedup_window`.
 Dedup = Literal["until_done", "until_started", "window"]
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
-class WorkerFunction(Protocol[Taken, Arguments]):
+class WorkerFunction[Taken, **Arguments](Protocol):
     """A function that accepts the payload. The first overload only captures its parameters for `Worker`."""
 
     @overload
@@ -50,7 +46,7 @@ class WorkerFunction(Protocol[Taken, Arguments]):
     def __call__(self, payload: Taken, /) -> Any: ...
 
 
-class Receiving(Generic[Carried]):
+class Receiving[Carried = Any]:
     """The methods that receive messages. `Queue` and `Queues` share them."""
 
     def __init__(
@@ -65,12 +61,12 @@ class Receiving(Generic[Carried]):
         self._taking: Consumer | None = None
 
     @overload
-    def consume(self, *, concurrency: int = 1) -> AsyncGenerator[Message[Carried], None]: ...
+    def consume(self, *, concurrency: int = 1) -> AsyncGenerator[Message[Carried]]: ...
 
     @overload
-    def consume(self, *, type: type[Payload], concurrency: int = 1) -> AsyncGenerator[Message[Payload], None]: ...
+    def consume[Payload](self, *, type: type[Payload], concurrency: int = 1) -> AsyncGenerator[Message[Payload]]: ...
 
-    def consume(self, *, type: Any = OF_THE_QUEUE, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]:
+    def consume(self, *, type: Any = OF_THE_QUEUE, concurrency: int = 1) -> AsyncGenerator[Message[Any]]:
         """Yields messages as they arrive, until the caller stops iterating::
 
             async for message in queue.consume():
@@ -85,7 +81,7 @@ class Receiving(Generic[Carried]):
         """
         return self._consume(received_type(type, self._type), concurrency_of(concurrency))
 
-    async def _consume(self, type: Any, concurrency: int) -> AsyncGenerator[Message[Any], None]:
+    async def _consume(self, type: Any, concurrency: int) -> AsyncGenerator[Message[Any]]:
         consumer = Consumer(self.client, self._source, self._visibility, concurrency, self._retry)
         try:
             while True:
@@ -97,7 +93,7 @@ class Receiving(Generic[Carried]):
     async def take(self, *, wait: float = 0.0) -> Message[Carried] | None: ...
 
     @overload
-    async def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
+    async def take[Payload](self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
 
     async def take(self, *, type: Any = OF_THE_QUEUE, wait: float = 0.0) -> Message[Any] | None:
         """Receives one message. Use this to fetch work on demand, or for work that cannot be interrupted.
@@ -119,7 +115,9 @@ class Receiving(Generic[Carried]):
     async def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Carried]]: ...
 
     @overload
-    async def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
+    async def take_many[Payload](
+        self, count: int, *, type: type[Payload], wait: float = 0.0
+    ) -> list[Message[Payload]]: ...
 
     async def take_many(self, count: int, *, type: Any = OF_THE_QUEUE, wait: float = 0.0) -> list[Message[Any]]:
         """Like `take`, but returns up to `count` messages as soon as at least one is available."""
@@ -141,10 +139,10 @@ class Receiving(Generic[Carried]):
         return await ack_many(self.client, messages)
 
     @overload
-    def worker(self, function: WorkerFunction[Carried, Arguments], /) -> Worker[Arguments]: ...
+    def worker[**Arguments](self, function: WorkerFunction[Carried, Arguments], /) -> Worker[Arguments]: ...
 
     @overload
-    def worker(
+    def worker[**Arguments](
         self,
         function: None = None,
         /,
@@ -192,7 +190,7 @@ class Receiving(Generic[Carried]):
         concurrency_of(concurrency)
         retry = self._retry if retry is RETRY else _retry_of(retry)
 
-        def make(function: Callable[Arguments, Any]) -> Worker[Arguments]:
+        def make[**Arguments](function: Callable[Arguments, Any]) -> Worker[Arguments]:
             assert isinstance(self, Queue | Queues), "`Receiving` has no other subclass"
             worker = Worker(self, function, type, retry, concurrency, timeout)
             for other in self.client.workers:
@@ -203,7 +201,7 @@ class Receiving(Generic[Carried]):
         return make if function is None else make(function)
 
 
-class Queues(Receiving[Carried]):
+class Queues[Carried = Any](Receiving[Carried]):
     """A set of queues to receive from. Use `Client.queues` to create it.
 
     It has the methods `Queue.consume`, `Queue.take`, `Queue.take_many`, `Queue.ack_many` and `Queue.worker`.
@@ -213,7 +211,7 @@ class Queues(Receiving[Carried]):
     """
 
 
-class Queue(Receiving[Carried], Administering, Scheduling[Carried], Moving):
+class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried], Moving):
     """A message queue. Use `Client.queue` to create it.
 
     Attributes:
@@ -416,7 +414,7 @@ def _moment(at: datetime) -> str:
     return at.astimezone(UTC).isoformat()
 
 
-class Worker(Generic[Arguments]):
+class Worker[**Arguments]:
     """Calls a function with the payload of each message. `Queue.worker` or `Queues.worker` creates it.
 
     A message is acknowledged when the function returns. If the function raises, the message is redelivered after a

@@ -1,15 +1,13 @@
 """The methods of `Queue` that manage schedules, which make the cluster send recurring messages."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Generic, Literal
+from typing import Any, Literal
 
 from ._arguments import seconds, text
 from ._client_base import ClientBase
 from ._connection.unsupported import ask_if_supported, is_unknown
-from ._payload_types import Carried, stored_payload
+from ._payload_types import stored_payload
 from ._values import from_stored
 from .errors import Refused
 
@@ -51,7 +49,7 @@ class Schedule:
     dedup: ScheduleDedup = "until_done"
 
 
-class Scheduling(Generic[Carried]):
+class Scheduling[Carried = Any]:
     """Mixin that adds schedules to `Queue`."""
 
     name: str

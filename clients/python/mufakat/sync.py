@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from threading import Event
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 import mufakat
 
@@ -42,7 +42,7 @@ from .errors import LockLost as LockLost
 from .errors import Unavailable as Unavailable
 from .holds import Hold as Hold
 from .locks import LockHolder as LockHolder
-from .messages import RETRY, Payload
+from .messages import RETRY
 from .messages import Draft as Draft
 from .middleware import Middleware as Middleware
 from .middleware import Send as Send
@@ -57,8 +57,6 @@ from .queues import Worker as Worker
 if TYPE_CHECKING:
     # A union needs `TypeForm`. Older type checkers lack it, so a class has an overload of its own.
     from typing_extensions import TypeForm
-
-Value = TypeVar("Value")
 
 
 class Client:
@@ -110,7 +108,7 @@ class Client:
     def queue(self, name: str, *, visibility: float | None = None, retry: Backoff | None = RETRY) -> Queue[Any]: ...
 
     @overload
-    def queue(
+    def queue[Payload](
         self,
         name: str,
         *,
@@ -120,7 +118,7 @@ class Client:
     ) -> Queue[Payload]: ...
 
     @overload
-    def queue(
+    def queue[Payload](
         self,
         name: str,
         *,
@@ -147,7 +145,7 @@ class Client:
     ) -> Queues[Any]: ...
 
     @overload
-    def queues(
+    def queues[Payload](
         self,
         names: Iterable[str] | None = None,
         *,
@@ -159,7 +157,7 @@ class Client:
     ) -> Queues[Payload]: ...
 
     @overload
-    def queues(
+    def queues[Payload](
         self,
         names: Iterable[str] | None = None,
         *,
@@ -208,7 +206,7 @@ class Client:
         """Calls any operation of the HTTP API by its name, with the usual retries."""
         return self._portal.run(self._client.ask(operation, body, changes=changes, wait=wait, key=key))
 
-    def begin(self, work: Callable[[mufakat.Client], Coroutine[Any, Any, Value]]) -> Future[Value]:
+    def begin[Value](self, work: Callable[[mufakat.Client], Coroutine[Any, Any, Value]]) -> Future[Value]:
         """Starts `work` with the underlying asyncio client, and returns a future for its result."""
         return self._portal.begin(work(self._client))
 

@@ -18,12 +18,10 @@ run twice, and must tolerate that.
 Use `MufakatScheduler` instead of `TaskiqScheduler` to run several schedulers at the same time.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from contextvars import ContextVar
 from inspect import iscoroutinefunction
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel
 from taskiq import (
@@ -58,7 +56,6 @@ WAIT_SECONDS = 60.0
 #: Default TTL of a result.
 RESULT_SECONDS = 86_400.0
 
-Returned = TypeVar("Returned")
 
 #: The occurrence (one due time of a schedule) that `MufakatScheduler` is sending. The broker reads it from here,
 #: because taskiq passes only the message to the broker.
@@ -121,7 +118,7 @@ class MufakatBroker(AsyncBroker):
                 raise not_a_group(message.labels[GROUP_LABEL])
         return group_in(message.labels)
 
-    async def listen(self) -> AsyncGenerator[AckableMessage, None]:
+    async def listen(self) -> AsyncGenerator[AckableMessage]:
         """Yields tasks as the worker requests them. Keeps retrying while no node is reachable.
 
         Raises:
@@ -206,7 +203,7 @@ class MufakatScheduler(TaskiqScheduler):
             _sending.reset(token)
 
 
-class MufakatResultBackend(AsyncResultBackend[Returned]):
+class MufakatResultBackend[Returned](AsyncResultBackend[Returned]):
     """Stores task results in the cache, whose default policy does not evict them. A result is bytes, or JSON.
 
     Args:

@@ -13,8 +13,6 @@ With `async with`, the methods are coroutines that do not block the event loop. 
 No node outlives the test process, even if that process is killed. In that case a helper process kills the nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json
@@ -37,7 +35,7 @@ from random import randrange
 from secrets import token_hex
 from tempfile import gettempdir
 from types import TracebackType
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 from uuid import uuid4
 
 #: The package that provides the nodes.
@@ -60,7 +58,6 @@ POLL_SECONDS = 0.01
 #: Number of log lines in the error for a node that exited.
 LOG_LINES = 8
 
-Found = TypeVar("Found")
 #: An alias for type annotations in a class below, where an attribute named `datetime` hides this type.
 _Moment = datetime
 
@@ -262,7 +259,7 @@ class Cluster:
         is_raised = all(each.get("version") == each.get("known") for each in status.get("groups", {}).values())
         return status.get("not_ready") == {} and is_raised
 
-    def _wait(self, condition: Callable[[], Found], what: str) -> Found:
+    def _wait[Found](self, condition: Callable[[], Found], what: str) -> Found:
         """Polls `condition` until its result is truthy, and returns that result."""
         until_s = time.monotonic() + WAIT_SECONDS_MAX
         while not (found := condition()):
@@ -301,7 +298,7 @@ class Cluster:
             connection.request("GET", "/status")
             answer: dict[str, Any] = json.loads(connection.getresponse().read())
             return answer
-        except (OSError, http.client.HTTPException, ValueError):
+        except OSError, http.client.HTTPException, ValueError:
             return {}
         finally:
             connection.close()
@@ -372,7 +369,7 @@ class SimulatedCluster(Protocol):
     def addresses(self) -> list[str]:
         """The addresses for `mufakat.connect`. They work only inside `run`."""
 
-    def run(self, work: Coroutine[Any, Any, Found], *, within: float = ...) -> Found:
+    def run[Found](self, work: Coroutine[Any, Any, Found], *, within: float = ...) -> Found:
         """Runs a coroutine, like `asyncio.run`. Tasks that it leaves behind continue in the next `run`.
 
         Args:

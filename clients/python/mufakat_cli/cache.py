@@ -227,7 +227,7 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str, db: int | None
     elif db is not None:
         prefix = escaped(db, prefix)
 
-    async def watch(client: "ClientBase") -> None:
+    async def watch(client: ClientBase) -> None:
         from mufakat import Cache
 
         async for change in Cache(client, prefix).watch(key):

@@ -7,7 +7,6 @@ members of a group are taken from its most up-to-date node, so a member counts e
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Generic, TypeVar
 
 from .reports import GroupReport, NodeReport, SickReport, describe_partition, describe_too_old, latest_reports
 
@@ -76,17 +75,14 @@ class Replica:
     known: GroupReport | None
 
 
-Node = TypeVar("Node", bound=NodeView)
-
-
 @dataclass(frozen=True)
-class ClusterView(Generic[Node]):
+class ClusterView[Node: NodeView]:
     nodes: tuple[Node, ...]
     #: By group: the voters that are not in `nodes`, because they were not asked.
     unasked: Mapping[str, Collection[str]] = field(default_factory=dict)
 
     @staticmethod
-    def of(statuses: Mapping[str, NodeReport | str]) -> "ClusterView[NodeView]":
+    def of(statuses: Mapping[str, NodeReport | str]) -> ClusterView[NodeView]:
         """Builds a view from the report or error text of each node id."""
         groups = latest_reports(each for each in statuses.values() if not isinstance(each, str))
         nodes = tuple(

@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 from click.core import ParameterSource
@@ -35,9 +35,6 @@ TIMEOUT_SECONDS = 5.0
 #: Maximum number of rows in one request.
 PAGE_MAX = 1_000
 
-Found = TypeVar("Found")
-AnyClient = TypeVar("AnyClient", bound="ClientBase")
-
 
 class ConnectionInfo(NamedTuple):
     """The addresses of a cluster, with its access token and its CA file if it needs them."""
@@ -47,7 +44,7 @@ class ConnectionInfo(NamedTuple):
     ca: str | None = None
 
 
-def server_hook(name: str) -> "EntryPoint | None":
+def server_hook(name: str) -> EntryPoint | None:
     """Returns an entry point of `GROUP`, or None if the server package is not installed."""
     from importlib.metadata import entry_points
 
@@ -121,7 +118,7 @@ class Cluster:
         self._ca = ca
         self._runner: Runner | None = None
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -161,17 +158,17 @@ class Cluster:
         return ConnectionInfo(tuple(addresses), self._token or (here.token if here else None), ca)
 
     @functools.cached_property
-    def client(self) -> "ClientBase":
+    def client(self) -> ClientBase:
         """The client of the command. Raises the same errors as `connection_info`."""
         from .client import CommandClient
 
         return self.connect(CommandClient)
 
-    def connect(self, kind: type[AnyClient]) -> AnyClient:
+    def connect[AnyClient: ClientBase](self, kind: type[AnyClient]) -> AnyClient:
         info = self.connection_info
         return kind(info.addresses, token=info.token, ca=info.ca, timeout=TIMEOUT_SECONDS, parse_float=Number)
 
-    def run(self, work: "Callable[[ClientBase], Coroutine[Any, Any, Found]]") -> Found:
+    def run[Found](self, work: Callable[[ClientBase], Coroutine[Any, Any, Found]]) -> Found:
         """Calls `work` with the library client and returns its result.
 
         Raises:
@@ -190,7 +187,7 @@ class Cluster:
         except ValueError as error:
             raise click.UsageError(str(error)) from None
 
-    def finish(self, work: "Coroutine[Any, Any, Found]") -> "Found":
+    def finish[Found](self, work: Coroutine[Any, Any, Found]) -> Found:
         """Runs a coroutine and returns its result. All calls of one command share an event loop."""
         from asyncio import Runner
 
@@ -296,7 +293,7 @@ def with_cluster_and_json(command: Callable[..., None]) -> Callable[..., None]:
     return call
 
 
-def to_command_error(error: "MufakatError") -> CommandFailed:
+def to_command_error(error: MufakatError) -> CommandFailed:
     """Converts an error of the library to the command error that has the right exit code."""
     from mufakat import Deadlock, Fenced, OutcomeUnknown, Unavailable, VersionMismatch
 

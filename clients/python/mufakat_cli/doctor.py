@@ -57,7 +57,7 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
     sys.exit(1 if found else 0)
 
 
-def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
+def _check_cluster(cluster: Cluster) -> tuple[list[Finding], str]:
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
     from .findings import findings_of, has_default_eviction

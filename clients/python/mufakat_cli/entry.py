@@ -19,7 +19,7 @@ DATA_COMMANDS = ("lock", "queue", "cache")
 OBJECTS_PER_COLLECTION = 100_000
 
 
-def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
+def main(find_server: Callable[[], click.Group | None] | None = None) -> None:
     """Runs the command line. `find_server` returns the commands of the server package, if that is installed."""
     was_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if was_default:

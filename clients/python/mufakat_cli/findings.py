@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import filterfalse
 from shlex import quote
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 from .advice import is_kubernetes, kubectl
@@ -79,7 +79,6 @@ _RECOVER = (
 )
 
 Reports = Mapping[str, NodeReport]
-Response = TypeVar("Response")
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,7 +165,7 @@ def findings_of(
     ]
 
 
-def _without(responses: Mapping[str, Response], nodes: Collection[str]) -> dict[str, Response]:
+def _without[Response](responses: Mapping[str, Response], nodes: Collection[str]) -> dict[str, Response]:
     return {node: each for node, each in responses.items() if node not in nodes}
 
 

@@ -6,7 +6,7 @@ page is printed before the next one is requested. A terminal gets the first rows
 
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -18,10 +18,11 @@ Page = Mapping[str, Any]
 Cells = tuple[Sequence[str], Sequence[Sequence[object]]]
 #: Returns the number by which a row is sorted, highest first. None omits the row.
 Rank = Callable[[Mapping[str, Any]], float | None]
-Command = TypeVar("Command", bound=Callable[..., None])
 
 
-def limit_option(on_terminal: int = 100, what: str = "rows") -> Callable[[Command], Command]:
+def limit_option[Command: Callable[..., None]](
+    on_terminal: int = 100, what: str = "rows"
+) -> Callable[[Command], Command]:
     """Returns the option `--limit`. Its value is None for all rows."""
 
     def with_default(context: click.Context, parameter: click.Parameter, limit: int | None) -> int | None:

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import click
 
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 #: Refresh interval of `--watch`.
 WATCH_SECONDS = 2.0
 
-Sample = TypeVar("Sample")
 
 #: Decorator that adds `--watch` to a command.
 watch_option = click.option(
@@ -26,7 +25,7 @@ watch_option = click.option(
 )
 
 
-def repeat(poll: Callable[[], Sample], print_sample: Callable[[Sample], object], *, watch: bool) -> None:
+def repeat[Sample](poll: Callable[[], Sample], print_sample: Callable[[Sample], object], *, watch: bool) -> None:
     """Fetches and prints once, or forever with `watch`. On a terminal, each output replaces the previous one."""
     while True:
         sample = poll()
@@ -39,7 +38,7 @@ def repeat(poll: Callable[[], Sample], print_sample: Callable[[Sample], object],
         time.sleep(WATCH_SECONDS)
 
 
-class View(Protocol, Generic[Sample]):
+class View[Sample](Protocol):
     """A view that is refreshed periodically."""
 
     async def poll(self) -> Sample:
@@ -50,12 +49,12 @@ class View(Protocol, Generic[Sample]):
         """Returns the data for `--json`."""
         ...
 
-    def render(self, sample: Sample, height: int) -> "RenderableType":
+    def render(self, sample: Sample, height: int) -> RenderableType:
         """Renders the data for a screen with `height` lines."""
         ...
 
 
-def show(cluster: Cluster, view_of: "Callable[[Site], View[Any]]", every_s: float) -> None:
+def show(cluster: Cluster, view_of: Callable[[Site], View[Any]], every_s: float) -> None:
     """Shows a view of all nodes until the user stops it. Raises `CommandFailed` if the first poll fails."""
     # Imported late, so that `--help` stays fast.
     from .site import Site

@@ -35,7 +35,7 @@ class Number(float):
 
     text: str
 
-    def __new__(cls, text: str) -> "Number":
+    def __new__(cls, text: str) -> Number:
         made = super().__new__(cls, text)
         made.text = text
         return made
@@ -128,7 +128,7 @@ def confirm(question: str) -> bool:
         raise
 
 
-def console() -> "Console":
+def console() -> Console:
     """Returns the console for tables. It uses colours only on a terminal, and respects NO_COLOR."""
     # Imported late, because the import is slow and only tables need it.
     from rich.console import Console
@@ -136,7 +136,7 @@ def console() -> "Console":
     return Console(highlight=False, markup=False, emoji=False, width=None if sys.stdout.isatty() else WIDTH_MAX)
 
 
-def table(headings: Sequence[str], rows: Iterable[Sequence[object]]) -> "Table":
+def table(headings: Sequence[str], rows: Iterable[Sequence[object]]) -> Table:
     """Builds a table. Columns of integers are right-aligned."""
     from rich.table import Table
     from rich.text import Text
@@ -158,7 +158,7 @@ def print_table(headings: Sequence[str], rows: Iterable[Sequence[object]]) -> No
     draw(table(headings, rows))
 
 
-def draw(*drawn: "RenderableType") -> None:
+def draw(*drawn: RenderableType) -> None:
     """Prints rich renderables. Without a terminal, strips trailing spaces."""
     screen = console()
     if screen.is_terminal:

@@ -40,7 +40,7 @@ class Shortcut(msgspec.Struct, frozen=True):
                     if data_dir and self._get(url, "/status", is_public=False).get("data_dir") != data_dir:
                         return ()
                     found.append(url)
-        except (OSError, ValueError, RecursionError, msgspec.DecodeError):
+        except OSError, ValueError, RecursionError, msgspec.DecodeError:
             return ()
         return tuple(found)
 

@@ -86,7 +86,7 @@ class Site:
         #: The clock offset of each node that has responded to `node.elections`.
         self.clocks: dict[str, ClockOffset] = {}
 
-    async def __aenter__(self) -> "Site":
+    async def __aenter__(self) -> Site:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -67,7 +67,7 @@ class _Event:
     name: str
     of: str
     term: int
-    causes: "list[_Event]" = field(default_factory=list)
+    causes: list[_Event] = field(default_factory=list)
 
 
 class _Report(NamedTuple):

@@ -54,7 +54,7 @@ class Sample(NamedTuple):
 
 
 class TopView:
-    def __init__(self, cluster: Cluster, site: "Site") -> None:
+    def __init__(self, cluster: Cluster, site: Site) -> None:
         self._client = cluster.client
         self._site = site
         #: The counters of each queue at the previous poll.
@@ -76,7 +76,7 @@ class TopView:
             "locks": [{"key": key, "waiting": count} for key, count in sample.locks],
         }
 
-    def render(self, sample: Sample, height: int) -> "RenderableType":
+    def render(self, sample: Sample, height: int) -> RenderableType:
         from rich.console import Group
 
         names = ("requests_per_s", "refused_per_s", "write_p99_ms", "read_p99_ms")
@@ -145,7 +145,7 @@ def _rates(before: Count | None, now: Count) -> tuple[float | None, float | None
     return (now[1] - before[1]) / passed_s, (now[2] - before[2]) / passed_s
 
 
-def figures_of(history: "NodeResponses") -> dict[str, dict[str, float | None]]:
+def figures_of(history: NodeResponses) -> dict[str, dict[str, float | None]]:
     """Aggregates the latest metrics of the nodes by group.
 
     Rates are summed. For other metrics, the maximum is taken. It gives the latency of the slowest node, and it avoids

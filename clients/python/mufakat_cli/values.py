@@ -104,7 +104,7 @@ def command_of(words: tuple[str, ...]) -> tuple[str, ...]:
     return words
 
 
-def value_of(given: str, *, is_text: bool = False, is_raw: bool = False) -> "str | Raw":
+def value_of(given: str, *, is_text: bool = False, is_raw: bool = False) -> str | Raw:
     """Reads and parses a value argument.
 
     Args:
@@ -144,7 +144,7 @@ def value_of(given: str, *, is_text: bool = False, is_raw: bool = False) -> "str
     return msgspec.Raw(text.encode())
 
 
-def lines_of(given: str, *, is_text: bool = False) -> "dict[int, str | Raw]":
+def lines_of(given: str, *, is_text: bool = False) -> dict[int, str | Raw]:
     """Reads an argument with one value per line. Returns the values by line number, without blank lines.
 
     Raises:
@@ -177,7 +177,7 @@ def lines_of(given: str, *, is_text: bool = False) -> "dict[int, str | Raw]":
     return values
 
 
-def looks_like_json_lines(given: str, value: "str | Raw") -> bool:
+def looks_like_json_lines(given: str, value: str | Raw) -> bool:
     """Returns True if `value`, the result of `value_of(given)`, was probably meant as one value per line."""
     if not isinstance(value, str):
         return False

@@ -38,12 +38,12 @@ def command(cluster: Cluster) -> None:
 
 
 class Sample(NamedTuple):
-    status: "NodeResponses"
-    elections: "list[Election]"
+    status: NodeResponses
+    elections: list[Election]
 
 
 class WatchView:
-    def __init__(self, site: "Site") -> None:
+    def __init__(self, site: Site) -> None:
         self._site = site
 
     async def poll(self) -> Sample:
@@ -69,7 +69,7 @@ class WatchView:
         ]
         return {**document(view_of(sample.status)), "elections": elections}
 
-    def render(self, sample: Sample, height: int) -> "RenderableType":
+    def render(self, sample: Sample, height: int) -> RenderableType:
         from rich.console import Group
         from rich.text import Text
 
@@ -102,7 +102,7 @@ class WatchView:
         return Group(*parts)
 
 
-def _title(election: "Election") -> str:
+def _title(election: Election) -> str:
     from_whom = f" after {election.previous}" if election.previous else ""
     if election.ended_s is None:
         return visible(f"{election.group}, term {election.term}: an election{from_whom}")
@@ -110,7 +110,7 @@ def _title(election: "Election") -> str:
     return visible(f"{election.group}, term {election.term}: {election.leader}{from_whom}, writes paused for {took}")
 
 
-def _downtime(election: "Election") -> str:
+def _downtime(election: Election) -> str:
     """Formats how long writes paused. It is a lower bound if the start or the end is unknown."""
     if election.ended_s is None:
         return NONE
@@ -124,7 +124,7 @@ def _length(length_s: float) -> str:
     return f"{length_s * 1000:.0f} ms" if length_s < 10 else seconds(length_s)
 
 
-def _list(elections: "list[Election]") -> "RenderableType":
+def _list(elections: list[Election]) -> RenderableType:
     now_s = time.time()
     rows = [
         (

@@ -5,7 +5,7 @@ Every response has the field `ok`. An expected negative outcome, such as a lock 
 A new field needs a default, because a response that was stored before an upgrade can be replayed after it.
 """
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
@@ -42,11 +42,7 @@ class NotKept(Answer, kw_only=True):
     answer: str
 
 
-Done = TypeVar("Done")
-Failed = TypeVar("Failed")
-
-
-def to_answer(result: CommandResult, done: type[Done], failed: type[Failed]) -> Done | Failed | NotKept:
+def to_answer[Done, Failed](result: CommandResult, done: type[Done], failed: type[Failed]) -> Done | Failed | NotKept:
     """Converts a state machine result to the struct `done` or `failed`. Raises `ApiError` for an error result."""
     if result["ok"]:
         return done_of(result, done)
@@ -56,7 +52,7 @@ def to_answer(result: CommandResult, done: type[Done], failed: type[Failed]) -> 
     return msgspec.convert(result, failed)
 
 
-def done_of(result: CommandResult, done: type[Done]) -> Done | NotKept:
+def done_of[Done](result: CommandResult, done: type[Done]) -> Done | NotKept:
     """Converts the result of a command that either succeeds or is an error. Raises `ApiError` for an error."""
     if not result["ok"]:
         check(result)

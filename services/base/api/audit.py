@@ -38,7 +38,7 @@ class AuditEntry:
     response: Any = None
 
     @contextmanager
-    def recording(self) -> Iterator["AuditEntry"]:
+    def recording(self) -> Iterator[AuditEntry]:
         """Writes the entry when the block ends. If the block raises, the error becomes the `result`."""
         try:
             yield self

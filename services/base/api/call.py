@@ -40,7 +40,7 @@ TIMEOUT_DIGITS_MAX = 15
 _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 
 
-class Call(ABC, Generic[MachineT]):
+class Call(ABC, Generic[MachineT]):  # noqa: UP046
     """One request: its client, its idempotency key, and access to the Raft groups of this node. `MachineT` is the
     state machine of the operation's group."""
 
@@ -51,7 +51,7 @@ class Call(ABC, Generic[MachineT]):
     #: True if the client stays connected after this call has ended.
     stays_connected: ClassVar[bool] = False
 
-    def __init__(self, context: "NodeContext", group: str, token: Token | None = None) -> None:
+    def __init__(self, context: NodeContext, group: str, token: Token | None = None) -> None:
         self.context = context
         #: The client's access token. None if authentication is off, or if the request needs no token and has none.
         self.token = token
@@ -158,7 +158,7 @@ class Call(ABC, Generic[MachineT]):
             return f"{scope_of(self.token, self.context.settings.cluster_secret)}{TOKEN_SEPARATOR}{key}"
         return key
 
-    def choose_key(self, node: "Replica", is_stored: Callable[[str], bool]) -> str | None:
+    def choose_key(self, node: Replica, is_stored: Callable[[str], bool]) -> str | None:
         """Returns the form of `idempotency_key` that an earlier attempt has used, according to `is_stored`.
         Otherwise returns the form for a first attempt."""
         key = self.idempotency_key
@@ -196,7 +196,7 @@ class Call(ABC, Generic[MachineT]):
 
         return is_stored(self.choose_key(node, is_stored) or "")
 
-    def node(self) -> "Replica[MachineT]":
+    def node(self) -> Replica[MachineT]:
         """Returns this node's replica of the operation's group. Raises `ApiError` (503) if its data is damaged."""
         # The table's type cannot depend on the group.
         return self.context.nodes[self.group]  # type: ignore[return-value]  # `cast` would add a call to each request
@@ -214,7 +214,7 @@ class Call(ABC, Generic[MachineT]):
         return self.replicate_at(self.node(), command, step=step)
 
     def replicate_at(
-        self, node: "Replica", command: Command[ResultT], asked: Command | None = None, *, step: int = 0
+        self, node: Replica, command: Command[ResultT], asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, ResultT]:
         """Like `replicate`, but uses the given replica. If `command` differs from the client's request (for example
         by a shorter wait time), pass the original as `asked`, so that a retry is recognized as the same request."""
@@ -228,7 +228,7 @@ class Call(ABC, Generic[MachineT]):
         return propose(node, command, key=f"{key}{suffix}", fingerprint=mark, deadline_ms=self.deadline_ms)
 
     async def _replicate_in_any_scope(
-        self, token: Token, node: "Replica", command: Command[ResultT], suffix: str, mark: bytes
+        self, token: Token, node: Replica, command: Command[ResultT], suffix: str, mark: bytes
     ) -> ResultT:
         def is_stored(key: str) -> bool:
             # Another token may have had the same default name. Its responses belong to other requests.

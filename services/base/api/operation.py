@@ -23,7 +23,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from dataclasses import dataclass
 from enum import Enum
 from types import MappingProxyType, UnionType
-from typing import Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
 
 from msgspec import Raw, Struct
 
@@ -155,10 +155,6 @@ class Operation:
         return (self.at.path, *self.at.aliases) if self.at.path else ()
 
 
-Answering = TypeVar("Answering", bound=Callable[..., Awaitable[Any]])
-Streaming = TypeVar("Streaming", bound=Callable[..., AsyncIterator[Any]])
-
-
 class Operations:
     """The operations of one Raft group, in the order of the docs. If `group` is empty, every node serves them."""
 
@@ -172,7 +168,7 @@ class Operations:
     def __getitem__(self, name: str) -> Operation:
         return self._rows[name]
 
-    def answers(
+    def answers[Answering: Callable[..., Awaitable[Any]]](
         self,
         name: str,
         at: Path,
@@ -202,7 +198,7 @@ class Operations:
             at_once=at_once,
         )
 
-    def events(
+    def events[Streaming: Callable[..., AsyncIterator[Any]]](
         self,
         name: str,
         at: Path,
@@ -217,7 +213,7 @@ class Operations:
         the field `since`: the cursor after which a reconnecting client resumes."""
         return self._row(name, at, Kind.EVENTS, example, refuses, right, events=of, names=names)
 
-    def file(
+    def file[Streaming: Callable[..., AsyncIterator[Any]]](
         self,
         name: str,
         at: Path,

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from mufakat_server.raft.reporting.status import NodeStatus
 
 
-def members_of(context: NodeContext, statuses: Iterable["NodeStatus"]) -> dict[str, str | None]:
+def members_of(context: NodeContext, statuses: Iterable[NodeStatus]) -> dict[str, str | None]:
     """Returns `{node id: address}` for all members of this node's groups. Uses the configured nodes if no group
     knows its members yet."""
     settings = context.settings

@@ -1,16 +1,13 @@
 """Finds the replica of a group on this node, and rejects requests for a group with damaged data."""
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from mufakat_server.services.base.node.damaged import DamagedGroup
 
 from .errors import refused
 
-Value = TypeVar("Value")
 
-
-class ByGroup(dict[str, Value]):
+class ByGroup[Value](dict[str, Value]):
     """Has a value for each group of this node. Looking up a group with damaged data raises `ApiError` (503)."""
 
     def __init__(self, values: Mapping[str, Value], damaged: dict[str, DamagedGroup]) -> None:

@@ -8,7 +8,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import OrderedDict, deque
 from sys import getsizeof
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
 from mufakat_server.common.settings.config import Settings
@@ -16,8 +16,6 @@ from mufakat_server.raft.errors import RaftError
 
 from .call import Call
 from .errors import refused
-
-Item = TypeVar("Item")
 
 #: Idle time after which a watch sends a heartbeat over plain HTTP. Clients and proxies rely on it.
 HEARTBEAT_SECONDS = 10.0
@@ -61,7 +59,7 @@ class Watches:
         return weight
 
 
-class Unread(Generic[Item]):
+class Unread[Item]:
     """A change in the buffers of one or more watches. It counts against the limit until the last one drops it.
 
     Python's reference count finds that moment. A count of our own would need a step for each change of a dropped
@@ -80,7 +78,7 @@ class Unread(Generic[Item]):
         self._watches.unread_bytes -= self._bytes
 
 
-class Watch(ABC, Generic[Item]):
+class Watch[Item](ABC):
     """One client's watch and its unread changes. The owner must call `close`.
 
     Args:

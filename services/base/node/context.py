@@ -88,16 +88,16 @@ class NodeContext:
     #: The boot id: a random id of this run of the node's process.
     boot: str
     #: The replicas on this node, by group.
-    nodes: Mapping[str, "Replica"]
+    nodes: Mapping[str, Replica]
     #: The operator's access to the same replicas.
-    admins: Mapping[str, "Administration"] = field(default_factory=dict, kw_only=True)
+    admins: Mapping[str, Administration] = field(default_factory=dict, kw_only=True)
     #: Clocks, random number generator and file system.
     environment: Environment = SYSTEM
     encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state
     #: The groups that this node does not serve because their data is damaged.
-    damaged: dict[str, "DamagedGroup"] = field(default_factory=dict)
+    damaged: dict[str, DamagedGroup] = field(default_factory=dict)
     #: The groups whose requests must wait until this node has caught up after its start. Usually empty.
-    starting: dict[str, "StartGate"] = field(default_factory=dict)
+    starting: dict[str, StartGate] = field(default_factory=dict)
     space: SpaceStatus = field(default_factory=SpaceStatus)
     redis_port: RedisPortStatus = field(default_factory=RedisPortStatus)
     #: Why the token file is unusable, otherwise empty.
@@ -121,7 +121,7 @@ class NodeContext:
     body_budget: LoopBudget = field(default_factory=lambda: LoopBudget(BODY_BUDGET_BYTES))
     large_requests: ByteBudget = field(default_factory=lambda: ByteBudget(LARGE_REQUESTS_BYTES_MAX))
     large_responses: ByteBudget = field(default_factory=lambda: ByteBudget(LARGE_RESPONSES_BYTES_MAX))
-    _waiter_numbers: "count[int]" = field(default_factory=count)
+    _waiter_numbers: count[int] = field(default_factory=count)
 
     def __post_init__(self) -> None:
         self.node_id = self.settings.node_id

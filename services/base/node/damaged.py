@@ -36,7 +36,7 @@ class DamagedGroup:
     @classmethod
     def of(
         cls, group: str, node_id: str, directory: Path, error: CorruptStorage | UnknownFormat, *, files: Files
-    ) -> "DamagedGroup":
+    ) -> DamagedGroup:
         if isinstance(error, UnknownFormat):
             needs = needed_release(directory.parent, error.__cause__ or error, files)
             return cls(group, directory, str(error), f"the data needs no repair: install {needs}", needs)
@@ -72,7 +72,7 @@ def note_release(data_dir: Path, known: int, release: str) -> None:
 def _noted_release(data_dir: Path, files: Files) -> tuple[int, str]:
     try:
         known, _, release = read_line(files, data_dir / RELEASE_NAME, _RELEASE).partition(" ")
-    except (CorruptStorage, OSError):
+    except CorruptStorage, OSError:
         return 0, ""
     return int(known or 0), release
 

@@ -38,7 +38,7 @@ async def last_backup_ms(context: NodeContext, group: str) -> int | None:
     """Returns the stored time, or None if the file is missing or unreadable."""
     try:
         line = await asyncio.to_thread(read_line, context.environment.files, _path(context, group), _TIME)
-    except (CorruptStorage, OSError):
+    except CorruptStorage, OSError:
         return None
     return int(line) if line else None
 

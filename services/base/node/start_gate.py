@@ -27,7 +27,7 @@ class StartGate:
         closed: the table of closed gates by group. The gate lists itself there while requests must call `wait`.
     """
 
-    def __init__(self, node: Replica, closed: dict[str, "StartGate"]) -> None:
+    def __init__(self, node: Replica, closed: dict[str, StartGate]) -> None:
         self._node = node
         self._closed = closed
         #: The future of each request, and the timer that fails it.

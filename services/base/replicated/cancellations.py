@@ -8,7 +8,6 @@ proposes its pending cancellations before it exits.
 
 import asyncio
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.logs import get_logger
@@ -17,8 +16,6 @@ from mufakat_server.raft.errors import RaftError
 from .command import Command
 from .envelope import propose
 from .replica import Replica
-
-Item = TypeVar("Item")
 
 #: Maximum number of cancellations per entry. With the longest names, they fill half of the maximum command size.
 CANCELLED_PER_ENTRY_MAX = 500
@@ -30,7 +27,7 @@ RETRY_S = 0.2
 logger = get_logger("services.replicated.withdrawals")
 
 
-class Cancellations(Generic[Item]):
+class Cancellations[Item]:
     """The pending cancellations of one kind at one node. Each *item* describes one request to cancel.
 
     Args:

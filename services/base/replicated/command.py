@@ -12,10 +12,9 @@ a rejection lacks most of them, and an older release may have stored the result.
 """
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, NamedTuple, Self, TypedDict
+from typing import Any, ClassVar, Generic, NamedTuple, Self, TypedDict, TypeVar
 
 from msgspec import Struct
-from typing_extensions import TypeVar
 
 from mufakat_server.common.wire import Packed
 from mufakat_server.raft.state_machine import VERSION_0, ApplyContext
@@ -41,6 +40,7 @@ class CommandResult(TypedDict, total=False):
     waiter: str
 
 
+#: The syntax for type parameters cannot declare covariance, so this is a `TypeVar`.
 ResultT = TypeVar("ResultT", bound=CommandResult, default=CommandResult, covariant=True)
 #: Applies the commands of one class.
 Handler = Callable[[ApplyContext, Any], CommandResult]
@@ -84,7 +84,7 @@ class Command(Struct, Generic[ResultT], frozen=True):
         return fields.item(cls.__struct_fields__.index(field))
 
     @classmethod
-    def handled_by(cls, handler: Callable[[ApplyContext, Self], ResultT]) -> tuple[type["Command"], Handler]:
+    def handled_by(cls, handler: Callable[[ApplyContext, Self], ResultT]) -> tuple[type[Command], Handler]:
         """Returns an item for a state machine's table of handlers. mypy then checks that `handler` takes this command
         and returns its result type. A dict literal would hide a mismatch."""
         return cls, handler

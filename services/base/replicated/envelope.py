@@ -35,7 +35,7 @@ BATCH_OP = "shared"
 
 
 def propose(
-    node: "RaftReplica[Any]",
+    node: RaftReplica[Any],
     command: Command[ResultT],
     *,
     key: str | None = None,
@@ -63,7 +63,7 @@ def propose(
     )
 
 
-def append_as_leader(node: "LeaderReplica[Any]", command: Command) -> None:
+def append_as_leader(node: LeaderReplica[Any], command: Command) -> None:
     """See `LeaderLog.append_and_open`."""
     assert since(command) <= node.machine.version
     node.leader_log.append_and_open(encode_command(command))

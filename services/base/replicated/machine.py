@@ -8,9 +8,7 @@ all members support. With log version 0, the group follows the rules of the olde
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from typing import Any, Generic, NamedTuple, NoReturn, Protocol, cast
-
-from typing_extensions import TypeVar
+from typing import Any, Generic, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 from mufakat_server.raft.errors import StateDropped
 from mufakat_server.raft.events import Topic
@@ -89,6 +87,7 @@ class ServiceMachine(Protocol):
         that clients got from log entries which `mufakat restore` or `mufakat recover` has lost."""
 
 
+#: The syntax for type parameters cannot declare covariance, so this is a `TypeVar`.
 MachineT = TypeVar("MachineT", bound=ServiceMachine, default=ServiceMachine, covariant=True)
 
 

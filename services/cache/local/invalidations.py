@@ -68,7 +68,7 @@ class Invalidations:
             return b""
         try:
             return pack(self.pending(unpack(query)))
-        except (WireError, TypeError):
+        except WireError, TypeError:
             return b""
 
     def on_transitions(self, transitions: Iterable[Transition]) -> None:

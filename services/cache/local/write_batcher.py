@@ -50,7 +50,7 @@ class WriteBatcher:
         if self._open is not None:
             self._propose(self._open)
 
-    def write(self, item: PutItem, deadline_ms: int = 0, *, is_copy: bool = False) -> "asyncio.Future[WriteResult]":
+    def write(self, item: PutItem, deadline_ms: int = 0, *, is_copy: bool = False) -> asyncio.Future[WriteResult]:
         """Adds a write to the open batch, and returns a future with the result or an error of `Call.replicate`.
         Cancelling the future does not cancel the write."""
         entry, loop = self._open, asyncio.get_running_loop()
@@ -69,7 +69,7 @@ class WriteBatcher:
         entry.results.append(result)
         return result
 
-    def _must_part(self, entry: "_Batch", is_copy: bool) -> bool:
+    def _must_part(self, entry: _Batch, is_copy: bool) -> bool:
         """Returns True if the rejection of one value could make the others of the batch fail."""
         if entry.has_room or (is_copy and len(entry.copies) == len(entry.items)):
             return False
@@ -98,7 +98,7 @@ class WriteBatcher:
             self._context.metrics.cache_leases_lost_total.add()
         return result
 
-    def _propose(self, entry: "_Batch") -> None:
+    def _propose(self, entry: _Batch) -> None:
         if self._open is not entry:
             return
         self._open = None
@@ -115,9 +115,7 @@ class WriteBatcher:
             self._unanswered += 1
             self._context.background.start("write values", self._settle(entry, command, result))
 
-    async def _settle(
-        self, entry: "_Batch", command: Put | PutMany, result: Coroutine[Any, Any, WriteResult]
-    ) -> None:
+    async def _settle(self, entry: _Batch, command: Put | PutMany, result: Coroutine[Any, Any, WriteResult]) -> None:
         try:
             entry.complete(self.on_result(command, await result))
         except asyncio.CancelledError:

@@ -33,7 +33,7 @@ Splice = tuple[int, int, list[bytes], list[bytes]]
 @final
 class _Branch(Struct, frozen=True, gc=False):
     #: They all have the same height, and none is empty.
-    children: "list[_Node]"
+    children: list[_Node]
     #: The first key and the number of elements of each child. With these, a search by key needs no loop in Python.
     firsts: tuple[bytes, ...]
     counts: list[int]
@@ -111,11 +111,11 @@ class Collection(Struct, frozen=True, gc=False):
             node = node.children[index]
         return node, offset
 
-    def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> "Collection":
+    def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> Collection:
         """Returns a collection in which these elements replace the positions from `start` up to `stop`."""
         return self.splice_all([(start, stop, keys, values)])
 
-    def splice_all(self, splices: Sequence[Splice]) -> "Collection":
+    def splice_all(self, splices: Sequence[Splice]) -> Collection:
         """Applies the splices one after the other. This is fastest if they are sorted, in either direction."""
         root, rest = self.root, [*splices]
         rest.reverse()

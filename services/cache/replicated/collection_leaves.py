@@ -56,7 +56,7 @@ class NarrowLeaf(Struct, frozen=True, gc=False):
         strings = _unpack_strings(_ARRAY_HEADERS[stop - start] + data[begin:end])
         return strings[::2], strings[1::2]
 
-    def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> "list[Leaf]":
+    def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> list[Leaf]:
         """Returns the leaves that replace this one. None of them is empty."""
         data, count = self.data, self.count + len(keys) - stop + start
         if not 0 < count <= LEAF_COUNT_MAX:
@@ -99,7 +99,7 @@ class WideLeaf(Struct, frozen=True, gc=False):
         keys, values = _unpack_page(data) if isinstance(data, bytes) else ([data[0]], [data[1]])
         return keys[start:stop], values[start:stop]
 
-    def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> "list[Leaf]":
+    def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> list[Leaf]:
         return _repacked(self, start, stop, keys, values)
 
 
@@ -118,7 +118,11 @@ def joined(left: Leaf, right: Leaf) -> list[Leaf]:
 def _repacked(leaf: Leaf, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> list[Leaf]:
     all_keys, all_values = leaf.read(0, leaf.count)
     all_keys[start:stop], all_values[start:stop] = keys, values
-    return _packed(all_keys, all_values, [*map(add, map(len, all_keys), map(len, all_values))]) if all_keys else []
+    return (
+        _packed(all_keys, all_values, [*map(add, map(len, all_keys), map(len, all_values), strict=False)])
+        if all_keys
+        else []
+    )
 
 
 def _packed(keys: list[bytes], values: list[bytes], widths: list[int]) -> list[Leaf]:

@@ -446,7 +446,7 @@ class Offsets(NamedTuple):
     steady_ms: int
     wall_ms: int
 
-    def shifted(self, by_ms: int) -> "Offsets":
+    def shifted(self, by_ms: int) -> Offsets:
         return Offsets(self.boot, self.steady_ms + by_ms, self.wall_ms + by_ms)
 
 

@@ -42,7 +42,7 @@ from .eviction_policies import (
 from .expiry_and_invalidation import invalidate_key_tags
 from .line import Line, Removed, Written
 from .precomputed import Precomputed
-from .results import ConditionalWriteResult, WriteResult, WriteResultT, rejected
+from .results import ConditionalWriteResult, WriteResult, rejected
 from .store import BARRIER_TOPIC, BarrierEvent, LineStore
 from .tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 from .tables.removals import TRANSIENT_TOPIC
@@ -81,7 +81,7 @@ def conditional_write(store: LineStore, context: ApplyContext, command: Conditio
     return result if result["ok"] else failed(context, result)
 
 
-def failed(context: ApplyContext, result: WriteResultT) -> WriteResultT:
+def failed[WriteResultT: WriteResult](context: ApplyContext, result: WriteResultT) -> WriteResultT:
     """Reports the rejection `result` as an event, and returns it."""
     event: FailedEvent = context.index, result
     context.events.append((FAILED_TOPIC, event))

@@ -93,7 +93,7 @@ class Directory:
 
     __slots__ = ("_after_fill", "_after_write", "_registry", "_shared", "_states", "holders", "lines")
 
-    def __init__(self, registry: "Directories", holders: Holders) -> None:
+    def __init__(self, registry: Directories, holders: Holders) -> None:
         self.holders = holders
         #: Number of lines that currently have this directory.
         self.lines = 0
@@ -109,20 +109,20 @@ class Directory:
     def state_of(self, node: str) -> State:
         return self._states.get(node, I)
 
-    def after_write(self, node: str) -> "Directory":
+    def after_write(self, node: str) -> Directory:
         found = self._after_write.get(node)
         if found is None:
             found = self._after_write[node] = self._step(node, Event.OWN_WRITE, Event.OTHER_WRITE)
         return found
 
-    def after_fill(self, node: str) -> "Directory":
+    def after_fill(self, node: str) -> Directory:
         """Returns the directory after `node` has read the line. No state changes if `node` is already a holder."""
         found = self._after_fill.get(node)
         if found is None:
             found = self._after_fill[node] = self._filled(node)
         return found
 
-    def shared_with(self, sharers: tuple[str, ...]) -> "Directory":
+    def shared_with(self, sharers: tuple[str, ...]) -> Directory:
         """Returns the directory after a fill by each of `sharers`. A line without a holder gets none."""
         found = self._shared.get(sharers)
         if found is None:
@@ -131,7 +131,7 @@ class Directory:
             found = self._shared[sharers] = self if is_unchanged else self._registry.of((node, S) for node in nodes)
         return found
 
-    def _filled(self, node: str) -> "Directory":
+    def _filled(self, node: str) -> Directory:
         others = any(holder != node for holder, _ in self.holders)
         own = Event.OWN_FILL_SHARED if others else Event.OWN_FILL_ALONE
         if node in self._states:
@@ -139,7 +139,7 @@ class Directory:
             return self
         return self._step(node, own, Event.OTHER_FILL)
 
-    def _step(self, node: str, own: Event, other: Event) -> "Directory":
+    def _step(self, node: str, own: Event, other: Event) -> Directory:
         """Applies the event `own` to `node` and `other` to all other holders. Returns the resulting directory."""
         after = {holder: next_state(state, other) for holder, state in self.holders if holder != node}
         after[node] = next_state(self.state_of(node), own)

@@ -40,7 +40,7 @@ class Progress(Struct, array_like=True):
         return [growth if each is self.growth else each for each in astuple(self)]
 
     @classmethod
-    def of_row(cls, row: list[Any]) -> "Progress":
+    def of_row(cls, row: list[Any]) -> Progress:
         progress = convert(row, cls)
         progress.growth.written.complete()
         progress.growth.freed.complete()

@@ -12,10 +12,10 @@ and the rules are functions over it. Each of these modules uses only modules bel
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.command import Command, CommandResult, Handler, ResultT
+from mufakat_server.services.base.replicated.command import Command, CommandResult, Handler
 from mufakat_server.services.base.replicated.room import Footprint
 from mufakat_server.services.base.replicated.versions import COPIES_SINCE
 
@@ -54,8 +54,6 @@ from .expiry_and_invalidation import SWEPT_PER_ENTRY_MAX, invalidate, sweep, swe
 from .results import WriteResult
 from .store import LineStore
 from .uploads import UPLOAD_FAILED
-
-CommandT = TypeVar("CommandT", bound=Command)
 
 
 class CacheMachine:
@@ -151,9 +149,9 @@ class CacheMachine:
 
 
 def _handlers_of(store: LineStore) -> dict[type[Command], Handler]:
-    def bound(
-        rule: Callable[[LineStore, ApplyContext, CommandT], ResultT],
-    ) -> Callable[[ApplyContext, CommandT], ResultT]:
+    def bound[CommandT: Command, Result: CommandResult](
+        rule: Callable[[LineStore, ApplyContext, CommandT], Result],
+    ) -> Callable[[ApplyContext, CommandT], Result]:
         """A bare `partial` would hide the type of the command from `handled_by`."""
         return partial(rule, store)
 

@@ -1,6 +1,6 @@
 """Defines the results of the cache's commands. A command without a type here returns a plain `CommandResult`."""
 
-from typing import Literal, TypedDict, TypeVar
+from typing import Literal, TypedDict
 
 from mufakat_server.services.base.replicated.command import CommandResult
 
@@ -20,10 +20,7 @@ class WriteResult(CommandResult, total=False):
     limit_value: int
 
 
-WriteResultT = TypeVar("WriteResultT", bound=WriteResult)
-
-
-def rejected(result: WriteResultT, rejection: WriteResult) -> WriteResultT:
+def rejected[WriteResultT: WriteResult](result: WriteResultT, rejection: WriteResult) -> WriteResultT:
     """Copies a rejection that all writes share into `result`, which has the more specific type of one command."""
     shared: WriteResult = result
     shared.update(rejection)

@@ -17,10 +17,10 @@ class Sharers(Struct, frozen=True):
     entered: dict[str, int] = {}
     last_entered: int = 0
 
-    def with_node(self, node: str, index: int) -> "Sharers":
+    def with_node(self, node: str, index: int) -> Sharers:
         return Sharers(tuple(sorted((*self.nodes, node))), {**self.entered, node: index}, index)
 
-    def without_node(self, node: str) -> "Sharers":
+    def without_node(self, node: str) -> Sharers:
         return Sharers(tuple(each for each in self.nodes if each != node), self.entered, self.last_entered)
 
     def directory_of(self, line: Line) -> Directory:

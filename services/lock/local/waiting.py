@@ -157,7 +157,7 @@ class LockWaits:
         freezes = self._freezes
         try:
             result = await self._retry_until_decided(call, wait, command)
-        except (asyncio.CancelledError, OutcomeUnknown):
+        except asyncio.CancelledError, OutcomeUnknown:
             if wait.refusal is None:
                 self._cancel(command, keeps_place=self._freezes != freezes)
             raise

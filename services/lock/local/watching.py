@@ -78,7 +78,7 @@ class LockWatches:
         node.subscribe(CLOSED_TOPIC, self._end_all)
         node.subscribe(UNAVAILABLE_TOPIC, self._end_all)
 
-    async def events(self, call: Call[LockMachine], key: str, since: str | None) -> AsyncGenerator[list[Event], None]:
+    async def events(self, call: Call[LockMachine], key: str, since: str | None) -> AsyncGenerator[list[Event]]:
         """Yields batches of events. An empty batch is a heartbeat.
 
         Raises:

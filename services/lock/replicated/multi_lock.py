@@ -32,7 +32,7 @@ def acquire_many(state: LockState, context: ApplyContext, command: AcquireMany) 
     locks = [tables.locks.get(each.key) for each in waiters]
     held = [hold_in(tables, lock, asked.owner) for lock in locks if lock is not None]
     holds = [hold for hold in held if hold is not None]
-    if len(holds) == len(waiters) and all(map(_covers, holds, waiters)):
+    if len(holds) == len(waiters) and all(map(_covers, holds, waiters, strict=False)):
         return _ask_again_all(state, context, holds, command)
     if holds or any(
         lock is not None and (is_waited_for(tables, context, lock, each) or not lock.admits(each, context.version))

@@ -111,18 +111,18 @@ class Waiter(Struct, frozen=True, gc=False):
         """True if the waiter has no request, and only keeps its place. It is not granted, and nobody passes it."""
         return self.boot == AWAY
 
-    def per_key(self) -> "list[Waiter]":
+    def per_key(self) -> list[Waiter]:
         """Returns one copy of this waiter for each of its locks, with the `key` and mode of that lock."""
         return [self, *(replace(self, key=key, exclusive=exclusive) for key, exclusive in self.also)]
 
-    def at(self, time_ms: int) -> "Waiter | None":
+    def at(self, time_ms: int) -> Waiter | None:
         """Returns the waiter without the requests that have timed out by `time_ms`, or None if no request is left."""
         if self.deadline_ms > time_ms:
             return self
         remaining = tuple(listener for listener in self.listeners if listener.deadline_ms > time_ms)
         return self.with_listeners(remaining) if remaining else None
 
-    def with_listeners(self, listeners: tuple[Listener, ...]) -> "Waiter":
+    def with_listeners(self, listeners: tuple[Listener, ...]) -> Waiter:
         return replace(
             self,
             exclusive=self.exclusive if self.also else any(listener.exclusive for listener in listeners),

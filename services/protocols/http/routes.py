@@ -63,7 +63,7 @@ FILE_STALL_SECONDS_MAX = 30.0
 CONTEXT: web.AppKey[NodeContext] = web.AppKey("host", NodeContext)
 
 #: The key under which an aiohttp application stores its `FastPath`, so that the listener can find it.
-FAST_PATH: "web.AppKey[FastPath]" = web.AppKey("fast path")
+FAST_PATH: web.AppKey[FastPath] = web.AppKey("fast path")
 
 IDEMPOTENCY_KEY = istr("Idempotency-Key")
 #: The time that the client waits for the response.

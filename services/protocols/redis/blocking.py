@@ -73,7 +73,7 @@ async def _describe(describe: Describe, session: Session, arguments: Arguments) 
 
     try:
         return describe(view(is_current=False), arguments)
-    except (RowNotRead, NeedsLongRun):
+    except RowNotRead, NeedsLongRun:
         await session.call.linearizable()
     staged = view(is_current=True)
     staged.long_run = LongRun()

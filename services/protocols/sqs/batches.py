@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from .attributes import NUMBERS
 from .errors import SqsError, invalid_value
@@ -11,9 +11,6 @@ from .shapes import BatchResultErrorEntry
 #: Maximum number of entries in a batch, and of messages in one ReceiveMessage.
 BATCH_MAX = 10
 _ENTRY_ID = re.compile(r"[A-Za-z0-9_-]{1,80}")
-
-Entry = TypeVar("Entry", bound=Any)
-Read = TypeVar("Read")
 
 
 def check_batch(entries: Sequence[Any], entry_type: type) -> None:
@@ -36,7 +33,7 @@ def check_batch(entries: Sequence[Any], entry_type: type) -> None:
         seen.add(entry.id)
 
 
-def read_entries(
+def read_entries[Entry: Any, Read](
     entries: Sequence[Entry], read: Callable[[Entry], Read]
 ) -> tuple[list[tuple[Entry, Read]], list[BatchResultErrorEntry]]:
     """Calls `read` for each entry. Returns the (entry, result) pairs, and the errors of entries that raised."""

@@ -8,7 +8,7 @@ from mufakat_server.common.json import encode
 from mufakat_server.common.net.json_bodies import decode_body
 
 from .errors import SqsError, from_decode_error
-from .shapes import AnyShape, Shape
+from .shapes import Shape
 
 #: Prefix of the operation name in `X-Amz-Target`.
 TARGET = "AmazonSQS."
@@ -24,7 +24,7 @@ class JsonRequest:
         self.operation = target.removeprefix(TARGET)
         self._body = body
 
-    def read(self, kind: type[AnyShape]) -> AnyShape:
+    def read[AnyShape: Shape](self, kind: type[AnyShape]) -> AnyShape:
         """Decodes the body or raises `SqsError`. Ignores unknown members, which newer SDKs may send."""
         # Estimate the number of strings cheaply, by counting the quotes that do not follow a backslash. A string has
         # two of them, or only one if its text ends in a backslash. So up to twice `STRINGS_MAX` strings can pass.

@@ -21,7 +21,7 @@ from msgspec import inspect
 from mufakat_server.common.net.parse_errors import describe_decode_error
 
 from .errors import SqsError, from_decode_error
-from .shapes import AnyShape, Shape
+from .shapes import Shape
 from .texts import as_xml
 
 #: Maximum number of parameters. It is enough for ten messages with ten attributes each.
@@ -54,7 +54,7 @@ class QueryRequest:
         action = self._parameters.get("Action", "")
         return action if isinstance(action, str) else ""
 
-    def read(self, kind: type[AnyShape]) -> AnyShape:
+    def read[AnyShape: Shape](self, kind: type[AnyShape]) -> AnyShape:
         """Decodes the parameters. Raises `SqsError` if a parameter is missing or invalid."""
         asked = {"QueueUrl": self._path, **self._parameters} if self._path != "/" else self._parameters
         try:

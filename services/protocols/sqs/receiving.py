@@ -103,7 +103,7 @@ async def _consume_with_retries(call: SqsCall, command: Receive, wait_s: float) 
     while True:
         try:
             return await consume(call, command, max(0.0, give_up - now()))
-        except (NoLeader, NoQuorum, OutcomeUnknown):
+        except NoLeader, NoQuorum, OutcomeUnknown:
             if now() + RETRY_SECONDS > give_up or call.is_disconnected():
                 raise
         await asyncio.sleep(RETRY_SECONDS)

@@ -26,7 +26,7 @@ def policy_of(text: str) -> dict[str, Any] | None:
     """Parses a policy. Returns None if the text is not a JSON object."""
     try:
         policy = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return policy if isinstance(policy, dict) else None
 

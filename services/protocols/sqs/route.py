@@ -101,7 +101,7 @@ class SqsResource(web.DynamicResource):
             response = await self._answer(request, protocol, request_id, headers, counted)
             counted.status = response.status
             return response
-        except (web.HTTPMethodNotAllowed, ConnectionError):
+        except web.HTTPMethodNotAllowed, ConnectionError:
             # Leave these to aiohttp: the request is not an SQS request, or the client has disconnected.
             raise
         except Exception as error:

@@ -5,7 +5,7 @@ irregular name states that name explicitly. The parameter names in Amazon's olde
 derived from the JSON names. Optional fields default to None.
 """
 
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from msgspec import Meta, Struct, field
 
@@ -20,9 +20,6 @@ def _model_name(name: str) -> str:
 class Shape(Struct, rename=_model_name, omit_defaults=True):
     """Base class of all requests and responses. Members that are None are not encoded."""
 
-
-#: The request or the response of an operation.
-AnyShape = TypeVar("AnyShape", bound=Shape)
 
 Integer = Annotated[int, Meta(ge=-(2**31), le=2**31 - 1)]
 Long = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]

@@ -27,11 +27,11 @@ class QueueSet(NamedTuple):
     is_strict: bool = False
 
     @classmethod
-    def of_prefix(cls, prefix: str) -> "QueueSet":
+    def of_prefix(cls, prefix: str) -> QueueSet:
         return cls(prefix)
 
     @classmethod
-    def of_list(cls, names: Sequence[str], *, is_strict: bool = False) -> "QueueSet":
+    def of_list(cls, names: Sequence[str], *, is_strict: bool = False) -> QueueSet:
         """Removes duplicates. Lists that take turns are sorted, so that their order does not change their id."""
         distinct = tuple(dict.fromkeys(names) if is_strict else sorted(set(names)))
         return cls(sha256(pack_large((distinct, is_strict))).digest(), distinct, is_strict)

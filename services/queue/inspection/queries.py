@@ -60,7 +60,7 @@ class Shown(NamedTuple):
     version: int
 
     @classmethod
-    def under(cls, limits: Limits, version: int) -> "Shown":
+    def under(cls, limits: Limits, version: int) -> Shown:
         return cls(unset_max_bytes(limits, version), version)
 
 

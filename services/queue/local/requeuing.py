@@ -60,12 +60,12 @@ class AbandonedDeliveries(Cancellations[Delivery]):
         """Returns the number of deliveries that are in their grace period or are being requeued."""
         return super().__len__() + sum(map(len, self._in_grace_period))
 
-    def start_grace_period(self, unacked: "Unacked") -> None:
+    def start_grace_period(self, unacked: Unacked) -> None:
         if unacked.unchanged():
             self._in_grace_period[unacked] = None
             asyncio.get_running_loop().call_later(GRACE_SECONDS, self._end_grace_period, unacked, len(unacked))
 
-    def _end_grace_period(self, unacked: "Unacked", count: int) -> None:
+    def _end_grace_period(self, unacked: Unacked, count: int) -> None:
         del self._in_grace_period[unacked]
         unchanged = unacked.unchanged()
         if len(unchanged) < count:

@@ -13,7 +13,7 @@ class Waiter:
 
     __slots__ = ("claim", "future", "has_key_notice", "must_dequeue", "number", "wait_list")
 
-    def __init__(self, wait_list: "WaitList", number: int) -> None:
+    def __init__(self, wait_list: WaitList, number: int) -> None:
         self.wait_list = wait_list
         #: Unique at this node, and above 0. A lower number is woken first.
         self.number = number

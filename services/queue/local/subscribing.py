@@ -57,7 +57,7 @@ def attach_delivery(call: Call[QueueMachine], command: Extend) -> None:
 
 async def subscribe(
     call: Call[QueueMachine], source: Source, visibility_ms: int, consumer: str | None
-) -> AsyncGenerator[list[Message], None]:
+) -> AsyncGenerator[list[Message]]:
     """Yields batches of messages until the caller disconnects or cancels the subscription. After each batch, the
     caller must wait until the send buffer has drained. A batch is empty if its messages were requeued.
 

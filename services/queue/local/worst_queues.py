@@ -75,7 +75,7 @@ class Rise(NamedTuple):
     #: The time of the scan that saw the last increase.
     seen_ms: int = 0
 
-    def followed_by(self, total: int, now_ms: int, window_ms: int) -> "Rise":
+    def followed_by(self, total: int, now_ms: int, window_ms: int) -> Rise:
         if total < self.total:
             # The counter belongs to a new queue with the same name.
             return Rise(total, total, now_ms)

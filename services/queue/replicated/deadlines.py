@@ -8,8 +8,6 @@ because sorting 100,000 deadlines at once would block the event loop.
 The calendar is not in snapshots. It is rebuilt from the messages when a snapshot is loaded.
 """
 
-from typing import Generic, TypeVar
-
 from mufakat_server.common.structures.sorted_set import SortedSet
 
 #: A bucket spans 1,024 ms.
@@ -18,12 +16,11 @@ BUCKET_BITS = 10
 #: Maximum size of an unsorted bucket. Sorting it takes about 2 ms.
 UNSORTED_MAX = 4096
 
-Id = TypeVar("Id", int, str)
 #: A sorted set of `(deadline, id)`.
-Sorted = SortedSet[tuple[int, Id]]
+type Sorted[Id: (int, str)] = SortedSet[tuple[int, Id]]
 
 
-class DeadlineCalendar(Generic[Id]):
+class DeadlineCalendar[Id: (int, str)]:
     """Deadlines by id. They are popped in the order of `(deadline, id)`."""
 
     __slots__ = ("_far", "_far_numbers", "_first_far", "_horizon", "_near", "quiet_until_ms")
@@ -116,5 +113,5 @@ class DeadlineCalendar(Generic[Id]):
         self._horizon = horizon
 
 
-def _in_order(bucket: dict[Id, int]) -> Sorted[Id]:
+def _in_order[Id: (int, str)](bucket: dict[Id, int]) -> Sorted[Id]:
     return SortedSet(sorted((deadline_ms, id) for id, deadline_ms in bucket.items()))

@@ -279,7 +279,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     def moved(
         self, state: int, due_ms: int, receipt: int, deliveries: int, consumer: Consumer | None = None
-    ) -> "Message":
+    ) -> Message:
         """Returns a copy in another state. The previous consumer is not kept."""
         return Message(
             self.queue,
@@ -295,19 +295,19 @@ class Message(msgspec.Struct, frozen=True, gc=False):
             self.details,
         )
 
-    def first_delivered(self, wall_ms: int) -> "Message":
+    def first_delivered(self, wall_ms: int) -> Message:
         """Returns a copy with `wall_ms` as the time of first delivery. A redelivery keeps an existing time."""
         details = self.details or NO_DETAILS
         if details.first_ms and self.deliveries > 1:
             return self
         return msgspec.structs.replace(self, details=msgspec.structs.replace(details, first_ms=wall_ms))
 
-    def with_unanswered(self, count: int) -> "Message":
+    def with_unanswered(self, count: int) -> Message:
         if self.details is None or self.details in _ONLY_UNANSWERED:
             return msgspec.structs.replace(self, details=_ONLY_UNANSWERED[count])
         return self.with_details(unanswered=count)
 
-    def with_details(self, **changes: Any) -> "Message":
+    def with_details(self, **changes: Any) -> Message:
         details = msgspec.structs.replace(self.details or NO_DETAILS, **changes)
         return msgspec.structs.replace(self, details=NOT_ARRIVED if details == NOT_ARRIVED else details)
 

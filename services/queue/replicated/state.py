@@ -138,7 +138,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
             (self.dead_ttl_ms or None) if is_old or self.is_set("dead_ttl_ms") else None,
         )
 
-    def changed_by(self, command: Configure, version: int) -> "QueueSettings":
+    def changed_by(self, command: Configure, version: int) -> QueueSettings:
         given = {
             name: value for name in self.__struct_fields__ if (value := getattr(command, name, None)) is not None
         }

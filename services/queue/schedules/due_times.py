@@ -178,7 +178,7 @@ def shown_moment(time_ms: int, zone: str) -> Moment:
 def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name)
-    except (LookupError, ValueError, OSError):
+    except LookupError, ValueError, OSError:
         # OSError is raised if the name is a directory, such as "Europe".
         raise BadZone(f"there is no time zone `{name}`") from None
 

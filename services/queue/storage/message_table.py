@@ -95,7 +95,7 @@ class MessageTable:
                 if message_id > after_id:
                     yield message_id, segment[message_id]
 
-    def copy(self) -> "MessageTable":
+    def copy(self) -> MessageTable:
         """Returns an independent copy. The two tables share each segment until one of them writes to it."""
         twin = MessageTable()
         self._encoded.update({number: Encoded() for number in self._owned})

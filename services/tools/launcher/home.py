@@ -104,7 +104,7 @@ class Cluster:
     def added_here(self) -> tuple[Node, ...]:
         return self.added.get(self.record.topology, ()) if self.record else ()
 
-    def with_added_here(self, added: tuple[Node, ...]) -> "Cluster":
+    def with_added_here(self, added: tuple[Node, ...]) -> Cluster:
         """Returns a copy in which `added` replaces the added nodes of the current topology."""
         assert self.record is not None
         return replace(self, added={**self.added, self.record.topology: added})
@@ -164,7 +164,7 @@ class Home:
         self._secret_path = self.root / "cluster_secret"
 
     @classmethod
-    def from_environ(cls, environ: Mapping[str, str]) -> "Home":
+    def from_environ(cls, environ: Mapping[str, str]) -> Home:
         return cls(Path(parse_folder(environ.get("MUFAKAT_HOME", "")) or HOME_DEFAULT))
 
     def create(self) -> None:
@@ -194,7 +194,7 @@ class Home:
         """Reads the cluster's description. Returns None if there is no cluster.json."""
         try:
             text = self.cluster_path.read_bytes()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         try:
             return self._decode(text)
@@ -307,7 +307,7 @@ class Home:
         """Returns the stored cluster secret, or "" if there is none yet."""
         try:
             return self._secret_path.read_text(encoding="utf-8").strip()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return ""
         except UnicodeDecodeError as error:
             raise ClusterError(

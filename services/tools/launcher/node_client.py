@@ -8,7 +8,7 @@ requests may go only to a node that has just passed this check.
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import ValidationError, convert
 
@@ -25,8 +25,6 @@ SLOW_PROBE_TIMEOUT_SECONDS = 20.0
 
 #: If a node responds with one of these statuses, the request is retried on the next node.
 RETRY_STATUSES = frozenset({NO_RESPONSE, TLS_FAILED, 429, 502, 503, 504})
-
-Key = TypeVar("Key")
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +89,7 @@ class NodeClient:
         return first_response([self], path, body, accepted=accepted)
 
 
-def fetch_statuses(clients: Mapping[Key, NodeClient]) -> dict[Key, NodeReport | str]:
+def fetch_statuses[Key](clients: Mapping[Key, NodeClient]) -> dict[Key, NodeReport | str]:
     """Queries the nodes concurrently. Returns the status of each, or an error text."""
 
     def fetch(client: NodeClient) -> NodeReport | str:

@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from mufakat_cli.advice import advice
 from mufakat_cli.output import in_bytes
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 PROGRESS_SECONDS = 5.0
 BAR_WIDTH = 20
 ITEMS_PER_UPDATE = 512
-
-Item = TypeVar("Item")
 
 
 def echo(text: str) -> None:
@@ -48,7 +46,7 @@ class ProgressLine:
         self._bar: Progress | None = None
         self._printed_at = time.monotonic()
 
-    def __enter__(self) -> "ProgressLine":
+    def __enter__(self) -> ProgressLine:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -79,7 +77,7 @@ def showing(step: str) -> Iterator[Callable[[int, int], None]]:
         yield lambda done, total: line.update(f"{step}: {in_bytes(done)} of {in_bytes(total)}", done / max(1, total))
 
 
-def with_progress(items: Iterable[Item], status: Callable[[int], tuple[str, float]]) -> Iterator[Item]:
+def with_progress[Item](items: Iterable[Item], status: Callable[[int], tuple[str, float]]) -> Iterator[Item]:
     """Yields the items. `status` gets the number of finished items, and returns a text and the completed fraction."""
     with ProgressLine() as progress:
         for count, item in enumerate(items):
@@ -88,7 +86,7 @@ def with_progress(items: Iterable[Item], status: Callable[[int], tuple[str, floa
             yield item
 
 
-def _start_bar() -> "Progress":
+def _start_bar() -> Progress:
     # Imported lazily: `rich` is slow to import, and most commands do not need it.
     from rich.progress import BarColumn, Progress, TextColumn
     from rich.table import Column

@@ -91,12 +91,12 @@ class Topology:
             f"{group}={','.join(address_of(node) for node in self.members(group))}" for group in self.groups()
         )
 
-    def with_added(self, added: "tuple[Node, ...]") -> "Topology":
+    def with_added(self, added: tuple[Node, ...]) -> Topology:
         """Returns a copy with additional nodes. Ids that already exist are ignored."""
         new = tuple(node for node in added if not self.find(node.id))
         return replace(self, nodes=self.nodes + new, added=self.added | {node.id for node in new})
 
-    def shifted(self, port_offset: int) -> "Topology":
+    def shifted(self, port_offset: int) -> Topology:
         """Returns a copy with `port_offset` added to the ports."""
         # A manually started node keeps the port from its own settings.
         nodes = tuple(

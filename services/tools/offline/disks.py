@@ -114,6 +114,6 @@ def recorded_node(directory: Path) -> str:
         try:
             with open(folder / PROCESS_NAME, "rb") as file:
                 return parse_node_id(str(json.loads(file.read(_PROCESS_BYTES_MAX))["node"]))
-        except (OSError, ValueError, TypeError, KeyError):
+        except OSError, ValueError, TypeError, KeyError:
             continue
     return ""

@@ -88,7 +88,7 @@ class CounterJump:
     floor: int
 
     @classmethod
-    def since(cls, taken_us: int, group_id: str) -> "CounterJump":
+    def since(cls, taken_us: int, group_id: str) -> CounterJump:
         """Returns the jump for a state saved at `taken_us` (microseconds since 1970) and restored as `group_id`.
 
         Raises:
@@ -252,7 +252,7 @@ def group_id_of(directory: Path) -> str:
     """Returns the group identity in the directory's snapshot, or "" if there is none or it is unreadable."""
     try:
         found = read_directory(directory)
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return ""
     return found.snapshot.configuration.group_id if found.snapshot is not None else UNKNOWN_GROUP_ID
 

@@ -46,7 +46,7 @@ class Link:
         self._input = self.socket.makefile("rb", 256 << 10)
         try:
             self.ask(*((b"AUTH", *endpoint.credentials) if endpoint.credentials else (b"PING",)))
-        except (OSError, Rejected):
+        except OSError, Rejected:
             self.close()
             raise
         self.socket.settimeout(timeout_seconds)

@@ -187,8 +187,6 @@ def _tls_of(files: Certificates) -> ssl.SSLContext:
         raise UsageError(f"--source-ca: {files.ca} cannot be read, or has no certificate in PEM form.") from error
     # Strict verification would reject a CA made with `openssl req -x509`.
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    # The file may have only an intermediate CA. Python 3.13+ allows that by default.
-    tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if files.cert:
         try:
             tls.load_cert_chain(files.cert, files.key)

@@ -44,7 +44,7 @@ def table(results: Sequence[Result]) -> str:
     rows += [[client, *map(cell, found)] for client, found in groupby(ordered, key=lambda result: result.client)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rows.insert(1, ["-" * width for width in widths])
-    return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)
+    return "\n".join(f"| {' | '.join(map(str.ljust, row, widths, strict=False))} |" for row in rows)
 
 
 def run(folder: Path, only: str, faults: Sequence[str]) -> list[Result]:

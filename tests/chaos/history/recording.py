@@ -6,7 +6,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
-from typing import BinaryIO, Literal, Protocol, TypeVar
+from typing import BinaryIO, Literal, Protocol
 
 import msgspec
 
@@ -62,11 +62,8 @@ class Connection(Protocol):
     async def close(self) -> None: ...
 
 
-ConnectionT = TypeVar("ConnectionT", bound=Connection)
-
-
 @asynccontextmanager
-async def closing(connection: ConnectionT) -> AsyncIterator[ConnectionT]:
+async def closing[ConnectionT: Connection](connection: ConnectionT) -> AsyncIterator[ConnectionT]:
     try:
         yield connection
     finally:
@@ -96,9 +93,6 @@ class Recording:
         return f"{prefix}-{slot}-{int(self.now_ns / nanoseconds(NAME_SECONDS) + slot / slots)}"
 
     async def pause(self, mean_s: float) -> None:
-        # redis-py uses `asyncio.wait_for`, which can lose a cancellation before Python 3.12.
-        if asyncio.current_task().cancelling():
-            raise asyncio.CancelledError
         await asyncio.sleep(self.chance.uniform(0, 2 * mean_s))
 
     def add(self, operation: Operation) -> None:
@@ -123,7 +117,7 @@ class Caller:
         try:
             async with asyncio.timeout(PATIENCE_SECONDS if is_impatient else None):
                 yield
-        except (TimeoutError, NoResponse, mufakat.OutcomeUnknown):
+        except TimeoutError, NoResponse, mufakat.OutcomeUnknown:
             operation.outcome = "unknown"
         except mufakat.Unavailable:
             operation.outcome = "not_executed"

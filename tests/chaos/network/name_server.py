@@ -30,7 +30,7 @@ class NameServer(UDPServer):
         self.hits: Counter[str] = Counter()
 
     @contextmanager
-    def running(self) -> Iterator["NameServer"]:
+    def running(self) -> Iterator[NameServer]:
         threading.Thread(target=self.serve_forever, name="name server", daemon=True).start()
         with self:
             try:

@@ -93,7 +93,7 @@ def _votes(world: World, _: Command, found: re.Match[str]) -> str:
         for node_id in world.founders:
             try:
                 told = call(world.port(node_id), "/admin/members")[1]["groups"]
-            except (OSError, KeyError, TypeError):
+            except OSError, KeyError, TypeError:
                 continue
             voters = {name: {m["id"] for m in told[name]["members"] if m["role"] == "voter"} for name in told}
             return [group for group in GROUPS if found["node"] not in voters.get(group, set())]
@@ -183,7 +183,7 @@ def status_of(port: int) -> dict | None:
     """Returns the node's `/status` response, or None if the request fails."""
     try:
         status, told = call(port, "/status", timeout_seconds=3)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return told if status == 200 else None
 

@@ -62,7 +62,7 @@ class World:
     folder: Path
     seed: int
     #: Called after every command. Raises if the command's output is false.
-    on_command: "Callable[[World, Command], None]"
+    on_command: Callable[[World, Command], None]
     #: The mount point of a small disk for node3's data, or None if mounting failed.
     small_disk: Path | None = None
     port_offset: int = field(default_factory=lambda: free_port_offset(TOPOLOGY))

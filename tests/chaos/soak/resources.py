@@ -41,7 +41,7 @@ def usage_of(nodes: Nodes, number: int) -> Usage:
     try:
         family = [process.pid, *_children(process.pid)]
         memory, files = sum(map(resident_bytes, family)), sum(len(os.listdir(f"/proc/{pid}/fd")) for pid in family)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return {}
     return {MEMORY: memory / 2**20, DISK: _disk_bytes(nodes.home / nodes.ids[number]) / 2**20, FILES: files}
 

@@ -39,7 +39,7 @@ class FakeSite(Site):
         self.failures: dict[str, Answer | NodeLost] = {}
         self.asked: list[tuple[str, Mapping[str, Any]]] = []
 
-    async def __aenter__(self) -> "FakeSite":
+    async def __aenter__(self) -> FakeSite:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -180,7 +180,7 @@ async def snoozes_when_cancelled(_):
 
 
 async def hangs_after_a_failed_task_group(_):
-    """Before Python 3.13, this group leaves its task marked as cancelled."""
+    """This group cancels the job's task for a moment, which must not count as a timeout."""
 
     async def fail():
         raise OSError

@@ -158,25 +158,25 @@ class Replica:
 
     # Events
 
-    def receive(self, *messages: Message) -> "Replica":
+    def receive(self, *messages: Message) -> Replica:
         for message in messages:
             self.core.receive(message, self.now_ms)
         return self.drain()
 
-    def pass_ms(self, milliseconds: int) -> "Replica":
+    def pass_ms(self, milliseconds: int) -> Replica:
         """Advances the time and then ticks once."""
         self.now_ms += milliseconds
         self.core.tick(self.now_ms)
         return self.drain()
 
-    def run_ms(self, milliseconds: int) -> "Replica":
+    def run_ms(self, milliseconds: int) -> Replica:
         """Advances the time and ticks at every deadline."""
         end_ms = self.now_ms + milliseconds
         while self.now_ms < end_ms:
             self.pass_ms(min(max(1, self.core.next_deadline_ms() - self.now_ms), end_ms - self.now_ms))
         return self
 
-    def time_out(self) -> "Replica":
+    def time_out(self) -> Replica:
         """Advances the time to the election timeout."""
         assert not self.leads
         return self.pass_ms(max(0, self.core.next_deadline_ms() - self.now_ms))
@@ -191,7 +191,7 @@ class Replica:
         self.drain()
         return index
 
-    def read(self, context: int) -> "Replica":
+    def read(self, context: int) -> Replica:
         self.core.read(context, self.now_ms)
         return self.drain()
 
@@ -200,18 +200,18 @@ class Replica:
         self.drain()
         return started
 
-    def lose(self, peer: NodeId) -> "Replica":
+    def lose(self, peer: NodeId) -> Replica:
         """Reports that the connection to or from the peer broke."""
         self.core.peer_lost(peer, self.now_ms)
         return self.drain()
 
-    def stall(self, milliseconds: int) -> "Replica":
+    def stall(self, milliseconds: int) -> Replica:
         """Reports that the process was paused for the given time."""
         self.now_ms += milliseconds
         self.core.paused(milliseconds, self.now_ms)
         return self.drain()
 
-    def step_down(self) -> "Replica":
+    def step_down(self) -> Replica:
         self.core.step_down(self.now_ms)
         return self.drain()
 
@@ -228,7 +228,7 @@ class Replica:
 
     # The Ready contract
 
-    def drain(self) -> "Replica":
+    def drain(self) -> Replica:
         """Processes each `Ready` until the core has no more work."""
         while ready := self.core.take_ready():
             self.outbox.extend(ready.messages)
@@ -245,7 +245,7 @@ class Replica:
                 self._complete(len(self._writes))
         return self
 
-    def sync(self, writes: int | None = None) -> "Replica":
+    def sync(self, writes: int | None = None) -> Replica:
         """Completes the oldest `writes` disk writes, or all of them."""
         self._complete(len(self._writes) if writes is None else writes)
         return self.drain()

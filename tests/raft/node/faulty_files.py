@@ -18,14 +18,14 @@ class FaultyFiles(MemoryFiles):
         #: Every sync fails with EIO.
         self.broken = False
 
-    def create(self, path: Path) -> "FaultyFile":
+    def create(self, path: Path) -> FaultyFile:
         if self.no_new_files:
             raise OSError(errno.ENOSPC, "no space left on device")
         self.check_room()
         super().create(path)
         return FaultyFile(self, self.contents[path])
 
-    def open(self, path: Path) -> "FaultyFile":
+    def open(self, path: Path) -> FaultyFile:
         return FaultyFile(self, self._content(path))
 
     def check_room(self) -> None:

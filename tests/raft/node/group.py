@@ -135,7 +135,7 @@ class Group:
         self._disks: dict[DiskQueue, bool] = {}
         self.clock_ms = GroupClock(lambda: bool(self.nodes) and not any(starmap(_is_busy, self._disks.items())))
 
-    async def __aenter__(self) -> "Group":
+    async def __aenter__(self) -> Group:
         for id in self.ids:
             self.start(id)
         return self

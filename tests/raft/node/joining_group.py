@@ -23,7 +23,7 @@ class AdmittingGroup(Group):
         self.earlier_version: set[str] = set()
         self.bootstrap = "all"
 
-    async def __aenter__(self) -> "AdmittingGroup":
+    async def __aenter__(self) -> AdmittingGroup:
         return self
 
     def run(self, id: str, *, joins: bool = False, joins_itself: bool = False, **config: Any) -> RaftNode:

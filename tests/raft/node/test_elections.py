@@ -17,7 +17,7 @@ class RecordingReplica(Replica):
 
     restart = start
 
-    def drain(self) -> "RecordingReplica":
+    def drain(self) -> RecordingReplica:
         super().drain()
         self.elections.observe(self.now_ms)
         return self

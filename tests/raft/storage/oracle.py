@@ -26,7 +26,7 @@ class State:
         base = self.snapshot.index if self.snapshot is not None else 0
         return tuple(entry for entry in self.entries if entry.index > base)
 
-    def with_entry(self, entry: Entry) -> "State":
+    def with_entry(self, entry: Entry) -> State:
         kept = tuple(other for other in self.entries if other.index < entry.index)
         return replace(self, entries=(*kept, entry))
 

@@ -65,7 +65,7 @@ class DirectoryChange:
     """One unsynced directory change: `name` points to `inode` (None removes it). `gone` is a rename's old name."""
 
     name: str
-    inode: "Inode | FrozenInode | None"
+    inode: Inode | FrozenInode | None
     gone: str = ""
 
     def apply(self, names: dict) -> None:
@@ -91,7 +91,7 @@ class PowerLossFiles:
     locked: bool = False
 
     @classmethod
-    def from_image(cls, image: Image) -> "PowerLossFiles":
+    def from_image(cls, image: Image) -> PowerLossFiles:
         files = cls()
         for name, content in image.items():
             files.names_durable[name] = Inode(bytearray(content), content)
@@ -110,7 +110,7 @@ class PowerLossFiles:
     def names(self, directory: Path) -> list[str]:
         return sorted(self.names_cached)
 
-    def create(self, path: Path) -> "PowerLossFile":
+    def create(self, path: Path) -> PowerLossFile:
         self.before(f"create {path.name}")
         inode = self.names_cached.get(path.name)
         if inode is None:
@@ -119,7 +119,7 @@ class PowerLossFiles:
         inode.change(Change(0, None))
         return PowerLossFile(self, inode, path.name)
 
-    def open(self, path: Path) -> "PowerLossFile":
+    def open(self, path: Path) -> PowerLossFile:
         return PowerLossFile(self, self._inode(path), path.name)
 
     open_readonly = open
@@ -158,7 +158,7 @@ class PowerLossFiles:
 
     # Power loss
 
-    def freeze(self) -> "Moment":
+    def freeze(self) -> Moment:
         """Captures the current state, so that its disk images can be enumerated later."""
         return Moment(
             {name: _frozen(inode) for name, inode in self.names_durable.items()},

@@ -23,8 +23,6 @@ REDIS_PORT = 6379
 def unpacked(archive: Path, folder: Path) -> dict[str, Any]:
     """Extracts an archive from `store.py`, and returns the API responses that the release recorded in it."""
     with tarfile.open(archive) as packed:
-        # Debian 12 has Python 3.11.2, which lacks the argument `filter`.
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)
         packed.extractall(folder)
     state: dict[str, Any] = json.loads((folder / STATE).read_text(encoding="utf-8"))
     return state

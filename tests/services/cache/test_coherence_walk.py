@@ -46,7 +46,7 @@ class Again:
 class Replica:
     """A simulated node with a state machine, a `Coherence`, an applied index and a read lease."""
 
-    def __init__(self, id: str, walk: "Walk") -> None:
+    def __init__(self, id: str, walk: Walk) -> None:
         self.id = id
         self.walk = walk
         self.inner = CacheMachine()
@@ -57,7 +57,7 @@ class Replica:
         self.coherence = Coherence(self, Metrics())
 
     @property
-    def machine(self) -> "Replica":
+    def machine(self) -> Replica:
         return self
 
     def subscribe(self, topic: str, callback: Callable[[Any], None]) -> Callable[[], None]:
@@ -100,7 +100,7 @@ class Replica:
                     callback(body)
         return answer
 
-    def restore(self, other: "Replica") -> None:
+    def restore(self, other: Replica) -> None:
         """Installs a snapshot of `other`."""
         self.inner = CacheMachine()
         self.inner.restore(list(other.inner.snapshot()))

@@ -101,7 +101,7 @@ class Crowd:
             answer = await read
         except asyncio.CancelledError:
             self.outcomes.add("gone")
-        except (NoLeader, OutcomeUnknown):
+        except NoLeader, OutcomeUnknown:
             self.outcomes.add("error")
         else:
             self.outcomes.add("hit" if answer["hit"] else "filling" if "filling" in answer else "lease")

@@ -30,7 +30,7 @@ class Log(MachineLog):
     def transitions(self) -> list[Transition]:
         return [each for topic, body in self.events if topic == TRANSITION_TOPIC for each in body]
 
-    def restored(self, **bounds: int) -> "Log":
+    def restored(self, **bounds: int) -> Log:
         """Returns a copy of this log with a state machine restored from a snapshot."""
         again = Log(copy(self.machine, **bounds))
         again.index, again.time_ms = self.index, self.time_ms

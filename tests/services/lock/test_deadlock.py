@@ -82,7 +82,7 @@ def test_search_cost_is_independent_of_the_waits_of_the_requester():
 
 
 @pytest.fixture
-def line(driver) -> "CountingValues":
+def line(driver) -> CountingValues:
     """The wait list of `k`, with 300 owners that each hold another lock. The owner `last` also holds a lock."""
     driver.acquire("holder")
     driver.acquire("last", key="own-last")

@@ -46,7 +46,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 class Node:
     """A simulated replica. Its proposals reach the log in order, but may be delayed or lost, or lose their result."""
 
-    def __init__(self, world: "World", id: str) -> None:
+    def __init__(self, world: World, id: str) -> None:
         self.world, self.id = world, id
         self.machine = ReplicatedMachine(LockMachine)
         self.applied, self.boots, self.lags = 0, 0, False
@@ -113,7 +113,7 @@ class Node:
             if future is not None and not future.done():
                 future.set_result(result)
 
-    def install_snapshot_of(self, other: "Node") -> None:
+    def install_snapshot_of(self, other: Node) -> None:
         self.machine.restore(list(other.machine.snapshot()))
         self.applied = other.applied
         for index in [index for index in self.placed if index <= self.applied]:

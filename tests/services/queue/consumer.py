@@ -21,7 +21,7 @@ class Consumer:
         self._reading = asyncio.create_task(self._read(), name="read a stream")
 
     @classmethod
-    async def connect(cls, served: Queues, credit: int, source: Any = None, **body: Any) -> "Consumer":
+    async def connect(cls, served: Queues, credit: int, source: Any = None, **body: Any) -> Consumer:
         socket = await served.client.ws_connect("/stream")
         await socket.receive()
         await socket.send_json([[1, "queue.consume", {**(source or {"queue": "q"}), **body}, {"credit": credit}]])

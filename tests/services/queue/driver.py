@@ -32,7 +32,7 @@ class Driver(MachineLog):
         before, self.version = self.version, version
         self.machine.on_raised(before, version)
 
-    def restored(self) -> "Driver":
+    def restored(self) -> Driver:
         """Returns a new driver, restored from a snapshot of the current state."""
         machine = QueueMachine()
         machine.limits.restore(self.machine.limits.row())

@@ -71,7 +71,7 @@ class Queues:
         #: Holds the waiting consumers.
         self.wait_lists: WaitLists = local_queues(host).wait_lists
 
-    def upgrade(self) -> "Queues":
+    def upgrade(self) -> Queues:
         """Raises the log version to the newest version."""
         self.node.apply(encode_command(RaiseVersion(KNOWN)))
         return self

@@ -134,7 +134,9 @@ class History:
         failed = () if command.names else [each.settings.dead_letter_queue for each in store.queues.values()]
         if not command.names:
             # A prefix also skips the dead letters in a queue that no longer receives any.
-            live = {each.queue for _, each in store.messages.items() if each.state == READY and not each.is_dead_letter}
+            live = {
+                each.queue for _, each in store.messages.items() if each.state == READY and not each.is_dead_letter
+            }
             names = [name for name in names if name in live]
         limit = self.node.machine.limits.in_force["in_flight_per_queue_max"]
         return any(name not in failed and len(store.queues[name].in_flight) < limit for name in names)

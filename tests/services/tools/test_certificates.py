@@ -40,7 +40,7 @@ def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> No
 
 
 def test_generated_certificates_pass_strict_verification_and_keys_have_mode_600(tmp_path):
-    """Python 3.13 (by default) and browsers verify certificates strictly, according to RFC 5280."""
+    """Python (by default) and browsers verify certificates strictly, according to RFC 5280."""
     make_certificates(tmp_path, {"node1": ["10.0.0.1", "db1.example.org"], "node_2": []}, days=30)
     client = ssl.create_default_context(cafile=tmp_path / "ca.pem")
     client.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -53,7 +53,7 @@ def test_generated_certificates_pass_strict_verification_and_keys_have_mode_600(
 
 
 def test_a_ca_without_key_usage_is_accepted(tmp_path, monkeypatch):
-    """`openssl req -x509` sets no key usage, but Python 3.13 requires the extension by default."""
+    """`openssl req -x509` sets no key usage, but Python requires the extension by default."""
     authority = Authority(tmp_path)
     files = authority.issue("node1")
     authority.forget_key_usage()

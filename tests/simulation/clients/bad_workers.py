@@ -76,7 +76,7 @@ class JobClient(Client):
         history = self._queue.history
         try:
             stats = await self.ask_get(f"/queue/stats?queue={self._queue.name}")
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         if any(stats[state] for state in ("ready", "in_flight", "delayed")):
             return False
@@ -111,7 +111,7 @@ async def bad_workers_harm_no_others(run: Run, probe: Client) -> bool:
         if frozen and not complaint:
             complaint = await _thaw_last(queue, workers)
         await queue.delete()
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return False
     finally:
         for worker in workers:

@@ -166,7 +166,7 @@ class CacheClient(Client):
             try:
                 async with asyncio.timeout(LOOK_S):
                     await self.read_key(key)
-            except (NotDone, Unknown, TimeoutError):
+            except NotDone, Unknown, TimeoutError:
                 self.world.count("cache: a node did not answer soon")
             finally:
                 self.node = ""
@@ -343,7 +343,7 @@ class CacheClient(Client):
         asked_us = self.now_us
         try:
             told = await self.ask("/cache/get", body, wait_s=body.get("wait", 0.0), key=claim)
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return
         self._on_read(body["key"], asked_us, told)
         if "lease" in told:
@@ -384,7 +384,7 @@ class CacheProbe(CacheClient):
                 self._left.pop()
             self.node = ""
             return await self._all_know() and not await self._lines("ttl")
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
 
     async def _use_all(self) -> None:

@@ -71,7 +71,7 @@ async def undelivered_lease_is_released(run: Run, probe: CacheProbe) -> bool:
     asked_us = probe.now_us
     try:
         told = await probe.ask("/cache/get", {**body, "wait": WAIT_S}, wait_s=WAIT_S)
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return False
     late_s = (probe.now_us - asked_us) / 1_000_000
     if leadership(run, "cache") != before:
@@ -112,7 +112,7 @@ async def a_retry_keeps_its_lease(run: Run, probe: CacheProbe) -> bool:
         await asyncio.sleep(LATE_US[1] / 500_000)
         lease = told.get("lease")
         put = await second.ask("/cache/put", {"key": body["key"], "val": "filled", "lease": lease or 1})
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return False
     finally:
         for each, delay_us in zip(links, delays, strict=True):
@@ -136,7 +136,7 @@ async def waiting_readers_get_the_value(run: Run, probe: CacheProbe) -> bool:
         await asyncio.sleep(LOOK_S)
         await probe.ask("/cache/put", {"key": key, "val": "filled", "lease": lease})
         filled_us = probe.now_us
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return False
     told_us = [await each for each in reading]
     if leadership(run, "cache") != before or lease is None or -1 in told_us:
@@ -152,7 +152,7 @@ async def _read(reader: DisconnectingClient, body: dict[str, object]) -> int:
     """Returns the time at which the reader received any response, or -1 if it received none."""
     try:
         await reader.ask("/cache/get", body, wait_s=WAIT_S)
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return -1
     return reader.now_us
 

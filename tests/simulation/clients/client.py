@@ -112,7 +112,7 @@ class Client:
             await asyncio.sleep(self.random.expovariate(1 / self.run.plan.think_s))
             try:
                 await self.act()
-            except (NotDone, Unknown):
+            except NotDone, Unknown:
                 await asyncio.sleep(self.random.uniform(*RETRY_S))
         self.leave()
         self.is_done = True
@@ -168,7 +168,7 @@ class Client:
     async def _ask_again(self, path: str, body: dict[str, Any], key: str, answer: dict[str, Any]) -> None:
         try:
             again = await self.ask(path, body, key=key)
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return
         self.on_repeated(path, answer, again)
 
@@ -290,7 +290,7 @@ class Client:
             address = self.world.nodes[node].host.address
             try:
                 wire = self._streams[node] = await StreamWire.connect(address, CLIENT_PORT, self._on_trouble)
-            except (OSError, ConnectionClosed):
+            except OSError, ConnectionClosed:
                 raise NotDone from None
         return wire
 

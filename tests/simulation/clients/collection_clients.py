@@ -168,7 +168,7 @@ class CollectionClient(RedisCacheClient):
             self._histories["channel"].heard.append((self.now_us, values))
             while True:
                 values.append((await wire.heard())[-1].decode())
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self.world.count("redis: a subscriber was disconnected")
         finally:
             wire.writer.transport.abort()
@@ -188,7 +188,7 @@ class CollectionProbe(CollectionClient):
             await self._call(("RPUSH", key, *["now"] * len(self.world.nodes)), ("PUBLISH", key, "now"))
             pushed_us = self.now_us
             told = [await wire.heard() for wire in wires]
-        except (NotDone, Unknown, OSError, EOFError):
+        except NotDone, Unknown, OSError, EOFError:
             return False
         finally:
             for wire in wires:
@@ -223,7 +223,7 @@ class CollectionProbe(CollectionClient):
             with suppress(OSError, EOFError):
                 while MISSED not in heard:
                     heard.append(int((await subscriber.heard())[-1]))
-        except (NotDone, Unknown, OSError, EOFError):
+        except NotDone, Unknown, OSError, EOFError:
             return False
         finally:
             for wire in wires:
@@ -259,7 +259,7 @@ class CollectionProbe(CollectionClient):
                 ("XRANGE", "stream", "-", "+"),
                 ("EXEC",),
             )
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         jobs = {at: job.decode() for at, (_, job) in entries}
         self._histories["list"].left = [value.decode() for value in taken + waiting]

@@ -152,7 +152,7 @@ class InvalidationScenario:
             self._writer.node, node = node or self._random.choice(self._others), ""
             try:
                 await self._writer.change_line(change, self._key)
-            except (NotDone, Unknown):
+            except NotDone, Unknown:
                 await asyncio.sleep(LOOK_S)
 
 

@@ -83,7 +83,7 @@ class LockClient(Client):
     async def ask(self, path: str, body: dict[str, Any], **options: Any) -> dict[str, Any]:
         try:
             return await super().ask(path, body, **options)
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             self._interrupted.add((body.get("key", ""), body.get("client_id", "")))
             raise
 
@@ -287,7 +287,7 @@ class LockClient(Client):
         other = {"key": body["key"], "client_id": f"{self.name}.other", "ttl": 0.1}
         try:
             told = await self.ask("/lock/acquire", other, key=idempotent)
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return
         if told.get("reason") != "idempotency_key_reused":
             self.run.fail(f"{idempotent} was used for another request, and answered {told}")
@@ -407,7 +407,7 @@ class LockProbe(Client):
             try:
                 body = {"key": f"lock of {node}", "client_id": self.name, "ttl": 0.1}
                 told = await self.ask("/lock/acquire", body)
-            except (NotDone, Unknown):
+            except NotDone, Unknown:
                 return False
             if not told["ok"]:
                 return False
@@ -424,7 +424,7 @@ async def locks_are_free(run: Run, client: Client) -> bool:
                 if may_be_lost(run, key, holder["owner"]):
                     run.world.count("lock that nobody gives back")
                     await client.ask("/lock/force_release", {"key": key, "client_id": holder["owner"]})
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         if told["held"] or told["queue_length"]:
             return False

@@ -74,7 +74,7 @@ async def client_leaves_at_its_grant(run: Run, probe: Client) -> bool:
     probe.node = leader.name
     try:
         problems = [await _leave_at_the_grant(run, probe, has_second=each) for each in (True, False)]
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return False
     if leadership(run, "lock") != before:
         return False

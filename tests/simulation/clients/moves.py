@@ -53,7 +53,7 @@ class MoveClient(Client):
             found = [payload for queue in QUEUES for payload in await self._payloads(queue)]
             if any(each["state"] == "running" for each in moves) or moves != await self._moves():
                 return False
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         known = {each["move_id"] for each in moves}
         for queue in QUEUES:

@@ -106,7 +106,7 @@ class QueueClient(Client):
         connection limit."""
         try:
             await self.ask_get("/queue/stats")
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         return True
 
@@ -187,7 +187,7 @@ class QueueClient(Client):
         asked_us = self.now_us
         try:
             again = await self.ask(path, body, key=key)
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return
         self.on_repeated(path, answer, again)
         for each in _messages_of(again):
@@ -590,7 +590,7 @@ async def queues_are_empty(client: QueueClient) -> bool:
     for queue in names:
         try:
             record.stats[queue] = await client.ask_get(f"/queue/stats?queue={queue}")
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
     record.is_drained = not any(
         stats[state] for stats in record.stats.values() for state in ("ready", "in_flight", "delayed", "dead")

@@ -218,7 +218,7 @@ async def returned_messages_keep_their_order(run: Run, probe: Client) -> bool:
 
     try:
         found = await next_after_a_nack({}, 0.0), await next_after_a_nack({"group": "a"}, 60.0)
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return False
     if found != ("first", None):
         run.fail(f"after a nack without and with a delay, the next deliveries were {found}")
@@ -263,7 +263,7 @@ async def queues_take_turns(run: Run, probe: Client) -> bool:
                 break
             left[served] -= 1
             overtaking = {name: set() if name == served else {*overtaking[name], served} for name in names}
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return False
     return True
 
@@ -281,7 +281,7 @@ async def an_unsent_delivery_is_requeued(run: Run, probe: Client) -> bool:
             await asyncio.sleep(LOOK_AGAIN_S)
         wire.abort()
         told = await probe.ask("/queue/pop", {**queue, "wait": GIVEN_BACK_S}, wait_s=GIVEN_BACK_S)
-    except (NotDone, Unknown):
+    except NotDone, Unknown:
         return False
     if leadership(run, "queue") != before:
         return False
@@ -296,7 +296,7 @@ async def nothing_is_left(run: Run, producer: QueueClient) -> bool:
         await _drain(producer, queue)
         try:
             stats = await producer.ask_get(f"/queue/stats?queue={queue}")
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         if any(stats[state] for state in ("ready", "in_flight", "delayed", "dead")):
             return False

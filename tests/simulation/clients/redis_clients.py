@@ -72,7 +72,7 @@ class RedisCacheClient(CacheClient):
         try:
             await self._ask(lambda: [self._swap_for(key, None, token, ttl_s=max(TTLS_S))])
             told = await self._ask(lambda: [self._get(key), self._give_back(key, token)])
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         return [token.encode(), 1] == told
 
@@ -227,7 +227,7 @@ class RedisCacheClient(CacheClient):
                     on_reply(position, told[-1])
                     if leaves_s is None:
                         patience.reschedule(loop.time() + PATIENCE_S)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             wire.writer.transport.abort()
             if patience.expired() and leaves_s is None:
                 self.run.on_slow(self, node, f"{commands[len(told)]} of Redis", asked_us)

@@ -46,7 +46,7 @@ class ScheduleClient(Client):
             before = await self._row()
             stats = await self.ask_get(f"/queue/stats?queue={QUEUE}")
             after = await self._row()
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         if before != after or not before.get("last_due"):
             return False

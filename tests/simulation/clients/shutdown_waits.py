@@ -38,7 +38,7 @@ class LastWait(Client):
         except NotDone:
             # The node has no file descriptor left for this client.
             pass
-        except (Unknown, TimeoutError):
+        except Unknown, TimeoutError:
             self.is_fine = False
 
 

@@ -127,7 +127,7 @@ class TransactionClient(RedisCacheClient):
         """Reads all written keys after the run, which shows the final order. Returns False if it must be repeated."""
         try:
             await self._observe(self.any_node(), "MULTI", list(self._record.related))
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         self.leave()
         return True

@@ -43,7 +43,7 @@ class Watcher(Client):
         while self.run.phase not in LATE:
             try:
                 await self._watch_once()
-            except (OSError, ConnectionClosed):
+            except OSError, ConnectionClosed:
                 self.world.count("cache: a watcher's stream broke")
             self.watch.is_current = False
             await asyncio.sleep(self.random.uniform(*RETRY_S))

@@ -121,7 +121,7 @@ class Reconfiguration:
         world = self.world
         try:
             leader.core.propose_configuration(configuration, leader.now_ms())
-        except (ConfigurationRefused, ProposalRefused):
+        except ConfigurationRefused, ProposalRefused:
             return False
         world.log("configuration", leader.id, configuration)
         leader.run_turns()

@@ -6,15 +6,12 @@ import os
 import pickle
 import resource
 from collections.abc import Callable
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 #: CPU time limit of the child. It stops a function that never returns.
 SECONDS_MAX = 600
 
 
-def forked(call: Callable[[], Result]) -> Result:
+def forked[Result](call: Callable[[], Result]) -> Result:
     """Returns the (picklable) result of `call`. Raises RuntimeError if the child exits without a result."""
     reading, writing = os.pipe()
     child = os.fork()

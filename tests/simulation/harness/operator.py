@@ -78,14 +78,14 @@ class Operator(Client):
                 if told["ok"] or told["reason"] == "not_a_member":
                     return
                 self.world.count(f"told {told['reason']}")
-            except (NotDone, Unknown):
+            except NotDone, Unknown:
                 pass
             await asyncio.sleep(AGAIN_S)
 
     async def _is_voter(self, node: Node) -> bool:
         try:
             told = await self.ask_get("/admin/members")
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         ours = [each for group in told["groups"].values() for each in group["members"] if each["id"] == node.name]
         voters = [each for each in ours if each["role"] == "voter" and each["bound"]]

@@ -113,7 +113,7 @@ class BacklogClient(QueueClient):
         for body, key, item in self._pops:
             try:
                 again = await self.ask("/queue/pop", body, key=key)
-            except (NotDone, Unknown):
+            except NotDone, Unknown:
                 return False
             if again.get("item") != item:
                 self.run.fail(f"{self.name} popped {str(item)[:100]}, and its retry was told {str(again)[:200]}")

@@ -40,7 +40,7 @@ class _Caller:
                 if self._wire is None or self._wire.is_over:
                     self._wire = await Wire.connect(self._address, CLIENT_PORT)
                 return await self._wire.expect(b"".join(message("POST", path, json.dumps(body).encode())))
-        except (TimeoutError, OSError, ConnectionClosed):
+        except TimeoutError, OSError, ConnectionClosed:
             if self._wire is not None:
                 self._wire.abort()
             return Answer(0, {}, b"")

@@ -81,7 +81,7 @@ class Client:
                     route.method, self.world.url(self.node) + route.path, **fields
                 ) as response:
                     status, told = response.status, await response.json()
-        except (ConnectionClosed, aiohttp.ClientConnectionError):
+        except ConnectionClosed, aiohttp.ClientConnectionError:
             status, told = 0, {"ok": False, "reason": "disconnected"}
         if status != 200:
             self.errors[protocol].append(f"{status} {told}")

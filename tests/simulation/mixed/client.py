@@ -47,7 +47,7 @@ class MixedClient(RedisCacheClient):
         if self.DATABASE:
             try:
                 self._check(*await self._hear_all(node, wire, [("SELECT", self.DATABASE)]))
-            except (NotDone, Unknown):
+            except NotDone, Unknown:
                 wire.writer.transport.abort()
                 raise NotDone from None
         return wire

@@ -72,7 +72,7 @@ class Worker(LockUser):
         try:
             names = sorted({*self._jobs.sent.values()})
             self._jobs.left = [job for name in names for job in await self._call(self.any_node(), _elements(name))]
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         self.leave()
         return True

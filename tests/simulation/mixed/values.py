@@ -58,7 +58,7 @@ class ValueUser(MixedClient):
         try:
             for node in self.world.nodes:
                 await self._send([Step(("MGET", *KEYS), reads=KEYS)], node=node)
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         self.leave()
         return True

@@ -39,7 +39,7 @@ class Administrator(MixedClient):
             await self._set_limit(*self.workload.mix.limit)
             if (policy := self.workload.mix.policy) is not None:
                 await self._set_policy(policy)
-        except (NotDone, Unknown):
+        except NotDone, Unknown:
             return False
         return True
 

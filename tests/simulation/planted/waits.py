@@ -61,7 +61,7 @@ BUGS = (
     Bug(
         "vanished_client_is_not_withdrawn",
         f"{_WAITING}.acquire",
-        "except (asyncio.CancelledError, OutcomeUnknown):",
+        "except asyncio.CancelledError, OutcomeUnknown:",
         "except OutcomeUnknown:",
         group="lock",
         symptom="a client that leaves is granted the lock later",
@@ -78,7 +78,7 @@ BUGS = (
     Bug(
         "unknown_outcome_ends_a_wait_without_withdrawal",
         f"{_WAITING}.acquire",
-        "except (asyncio.CancelledError, OutcomeUnknown):",
+        "except asyncio.CancelledError, OutcomeUnknown:",
         "except asyncio.CancelledError:",
         group="lock",
         symptom="a client that was told that the outcome is unknown holds the lock for ever",

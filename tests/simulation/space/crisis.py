@@ -33,7 +33,7 @@ class Crisis:
     fault: str
 
     @classmethod
-    def of(cls, layout: Layout) -> "Crisis":
+    def of(cls, layout: Layout) -> Crisis:
         random = Random(f"crisis {layout.seed}")
         group = random.choice([each for each in layout.groups if each in DATA])
         return cls(

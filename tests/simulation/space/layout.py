@@ -30,7 +30,7 @@ class Layout:
     bytes_per_s: int
 
     @classmethod
-    def of(cls, seed: int) -> "Layout":
+    def of(cls, seed: int) -> Layout:
         random = Random(f"layout {seed}")
         kind = random.choice(KINDS)
         groups = random.choice((("queue",), ("queue",), ("cache",), SERVICES, SERVICES))

@@ -58,7 +58,7 @@ def seconds_to_wait(retry_after: str) -> float:
         else:
             date = parsedate_to_datetime(retry_after)
             seconds = (date.replace(tzinfo=date.tzinfo or UTC) - datetime.now(UTC)).total_seconds()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         seconds = HOLD_SECONDS_DEFAULT
     return min(max(seconds, HOLD_SECONDS_MIN), HOLD_SECONDS_MAX)
 

@@ -7,8 +7,6 @@ The running calls reveal two things:
   because it may be stale. The function would never be cached, so its next run ignores writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextvars import ContextVar, Token
 from math import inf

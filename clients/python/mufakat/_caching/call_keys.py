@@ -16,8 +16,6 @@ function therefore also says which arguments the call has passed, and how.
 A template without any text or prefix, such as "{id}", is never used as written.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Records which function of this process uses each key template, so that two functions never share a value."""
 
-from __future__ import annotations
-
 import re
 import weakref
 from collections import deque

@@ -22,9 +22,10 @@ def is_unknown_to_node(error: Refused) -> bool:
 
 def without_evictable(body: Mapping[str, Any] | msgspec.Raw) -> dict[str, Any]:
     """Returns the body of a put, mput or commit without the field."""
-    if isinstance(body, msgspec.Raw):
-        # The items of an mput are already encoded.
-        body = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
-    if "items" in body:
-        return {**body, "items": [*map(without_evictable, body["items"])]}
-    return {name: value for name, value in body.items() if name != "evictable"}
+    # The items of an mput are already encoded.
+    fields: Mapping[str, Any] = (
+        msgspec.json.decode(body, type=dict[str, msgspec.Raw]) if isinstance(body, msgspec.Raw) else body
+    )
+    if "items" in fields:
+        return {**fields, "items": [*map(without_evictable, fields["items"])]}
+    return {name: value for name, value in fields.items() if name != "evictable"}

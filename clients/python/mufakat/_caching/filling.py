@@ -15,15 +15,13 @@ A value is stored only with a valid lease, and invalidating the key ends the lea
 from old data is rejected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -55,7 +53,6 @@ LATE_SECONDS = 0.05
 #: outage, and then all keys would bypass the cache.
 OPTIONAL_BYTES_MAX = 4 << 20
 
-Value = TypeVar("Value")
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -79,7 +76,7 @@ def new_read(client: ClientBase, call: CachedCall, wait: float = 0.0) -> tuple[d
     return {"key": call.name, "wait": wait, "lease_ttl": call.lease or LEASE_SECONDS}, key
 
 
-class Filling(Generic[Value]):
+class Filling[Value]:
     """Runs one `CachedCall`. `load` computes the value. `first` is a `new_read` that the caller has already sent."""
 
     def __init__(
@@ -204,7 +201,7 @@ class Filling(Generic[Value]):
         try:
             undo = partial(self._unused.undo, key)
             return await self._calls.ask("cache.get", body, wait=body["wait"], key=key, undo=undo, first=first)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             if now_s() < late_s or not self._may_repeat():
                 raise
         self._unused.undo(key, None)

@@ -1,10 +1,9 @@
 """Inspects a function: its name, its parameters, its annotations and the variables that it captures."""
 
-from __future__ import annotations
-
 import dis
 import inspect
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -152,21 +151,13 @@ def name_of(definition: Any) -> str:
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        # By default, an annotation with a name that only type checkers import would raise an error.
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    # By default, an annotation with a name that only type checkers import would raise an error.
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def annotations_of(function: Callable[..., Any]) -> dict[str, Any]:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
-
-        # `__annotations__` raises if any of them has an unknown name.
-        return get_annotations(function, format=Format.FORWARDREF)
-    return getattr(function, "__annotations__", {})
+    # `__annotations__` raises if any of them has an unknown name.
+    return get_annotations(function, format=Format.FORWARDREF)
 
 
 def resolved(annotation: Any, function: Any) -> Any:

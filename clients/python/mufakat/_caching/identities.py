@@ -5,8 +5,6 @@ or `==`, because these may omit a difference. An object describes its contents a
 That description is only hashed. It is never stored or loaded.
 """
 
-from __future__ import annotations
-
 import copyreg
 import sys
 from collections.abc import Iterable, Iterator, MappingView

@@ -4,8 +4,6 @@ A call is *ordinary* if no call with other values can be ordinary and have the s
 *ambiguous*. For example, `user:{id}` has the text `user:7` for both 7 and "7", so only one of them is ordinary.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from datetime import date

@@ -6,8 +6,6 @@ extends the lease. If the process or its host freezes, the lease expires within 
 The function may block the event loop. A thread then sends such requests too, through a connection of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

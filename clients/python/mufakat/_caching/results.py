@@ -4,8 +4,6 @@ The function's return annotation gives the type to restore. A result is stored o
 it, and has the same type in each of its parts. The cache's content never chooses a class, so it cannot run code.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -3,8 +3,6 @@
 A failed release is retried until it succeeds. A lease also expires, but only while the cluster has a leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from typing import Any

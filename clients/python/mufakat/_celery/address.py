@@ -3,8 +3,6 @@
 The text before the last `@` is secret and must never be displayed.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from multiprocessing.util import Finalize

@@ -12,8 +12,6 @@ reject has no effect, because the message is already settled.
 A worker can fail over to another kind of broker, so the handlers check the channel of each message.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Coroutine
 from functools import partial

@@ -9,8 +9,6 @@ A binding may have a *lease*: it expires unless it is renewed. A label's name is
 time, so a renewal creates a new label. Another program that removes the expired label thus cannot undo the renewal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from hashlib import blake2b

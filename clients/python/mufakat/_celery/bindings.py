@@ -8,8 +8,6 @@ exclusive and auto-delete queues have a lease. So do *plain* bindings, whose exc
 name. Celery creates a plain binding for every queue name. All other bindings are permanent.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ fill the subscription and stop the worker. A task arrives early if its `eta` exc
 version of the library has sent it with a naive `eta`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
@@ -45,7 +43,7 @@ def _seconds_until_due(app: Any, message: Any) -> float:
         if eta := message.headers.get("eta"):
             due: datetime = maybe_make_aware(maybe_iso8601(eta), app.conf.timezone)
             return (due - datetime.now(UTC)).total_seconds()
-    except (AttributeError, OverflowError, TypeError, ValueError):
+    except AttributeError, OverflowError, TypeError, ValueError:
         pass
     return 0.0
 

@@ -8,8 +8,6 @@ A header or a property may also have a type that only kombu's JSON restores, suc
 task's id. The message then has an additional field with that JSON. A reader that ignores the field gets text.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress
@@ -41,7 +39,7 @@ class _Envelope(msgspec.Struct, rename="kebab"):
 def payload_of(message: Mapping[str, Any]) -> Any:
     try:
         data = encode(as_stored(message))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return json.dumps(message)
     sections = [message.get(each) for each in _SECTIONS]
     if (plain := msgspec.json.decode(encode(sections))) != sections and (typed := _typed_values(sections, plain)):

@@ -4,8 +4,6 @@ The client's thread puts the messages into a buffer, from which Celery takes the
 messages all count against the subscription's capacity. Each ack makes room for the next message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import deque

@@ -4,8 +4,6 @@ kombu's base class keeps bindings in the memory of one connection. This channel 
 (`_celery_bindings`). A message without an exchange needs no binding: its routing key is the queue name.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Callable, Container, Coroutine, Mapping
@@ -14,7 +12,7 @@ from contextlib import suppress
 from math import inf
 from secrets import token_hex
 from time import monotonic, sleep
-from typing import Any, TypeVar
+from typing import Any
 
 from kombu.exceptions import ChannelError
 from kombu.transport import base, virtual
@@ -40,8 +38,6 @@ _REPLIES = re.compile(r"reply\..*\.pidbox")
 _EVENTS = "celeryev"
 #: The exchanges that exist without a declaration, and their types.
 _PREDECLARED = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"}
-
-Value = TypeVar("Value")
 
 
 class Declarations:
@@ -97,7 +93,7 @@ class Declarations:
     def may_warn(self, exchange: str) -> bool:
         return monotonic() - self.warned_s.get(exchange, -inf) >= WARNING_SECONDS
 
-    def run(self, method: Callable[..., Coroutine[Any, Any, Value]], *arguments: object) -> Value:
+    def run[Value](self, method: Callable[..., Coroutine[Any, Any, Value]], *arguments: object) -> Value:
         """Calls a method of `bindings` in the client's event loop, and waits for the result."""
         return self.site.begin(lambda client: method(client, *arguments)).result()
 

@@ -4,8 +4,6 @@ Celery settles one message at a time. Sent one by one, nearly each would get its
 So the settlements that arise during a request wait for its response, and then share a frame.
 """
 
-from __future__ import annotations
-
 import asyncio
 from _thread import RLock
 from collections.abc import Coroutine

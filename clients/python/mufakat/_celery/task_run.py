@@ -12,8 +12,6 @@ and settles the message when the task ends. The cluster makes a dead letter of a
 | a lost process, `MemoryError`, a hard time limit, a cold shutdown | a dead letter |
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from concurrent.futures import Future

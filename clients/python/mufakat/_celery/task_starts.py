@@ -7,8 +7,6 @@ A task without `acks_late` starts only after the cluster has committed its mark 
 when the pool has room for it, because a crash makes a dead letter of each marked task.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -7,8 +7,6 @@ These messages are useless once their receiver has exited. So they are stored in
 expire. If each receiver had a real queue, that queue would stay forever.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Mapping

@@ -6,8 +6,6 @@ read, the task is never acknowledged and runs again. The signals and their meani
 No task starts after the signal. The unstarted tasks are requeued when the channel closes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Adapts each Celery worker that uses `mufakat://`. Importing this module registers the step."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from celery import bootsteps, signals

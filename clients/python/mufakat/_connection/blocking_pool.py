@@ -4,8 +4,6 @@ Only speed depends on these sockets. A call never waits for one: if none is idle
 event loop opens and retires the sockets. A socket belongs to whoever removes it from the idle list, which is atomic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

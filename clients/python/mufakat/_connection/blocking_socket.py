@@ -5,8 +5,6 @@ aiohttp's client needs an event loop, and passing a call to the loop's thread ta
 This socket detects a silent node as `WebSocketLink` does. Closing it cancels its request.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket
@@ -179,7 +177,7 @@ class BlockingSocket:
             return False
         try:
             data = self._socket.recv(READ_BYTES)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return True
         if not data:
             raise self._broken("the node closed the connection")

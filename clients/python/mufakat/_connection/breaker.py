@@ -11,13 +11,11 @@ finds out which is the case:
 Probes use the same connection as calls, so they fail whenever calls would. During an outage, only probes are sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine, Mapping
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from .._clock import now_s
 from ..backoff import Backoff
@@ -51,7 +49,6 @@ REFUSED_SECONDS = 60.0
 #: Maximum number of rejected keys that a client remembers.
 REFUSED_MAX = 1_000
 
-Result = TypeVar("Result")
 
 logger = logging.getLogger("mufakat")
 
@@ -125,7 +122,7 @@ class Breaker:
         finally:
             self._pending -= 1
 
-    async def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    async def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Runs a coroutine that may wait for other clients, and cancels it if the group becomes unavailable.
 
         Raises:

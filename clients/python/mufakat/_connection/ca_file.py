@@ -1,7 +1,5 @@
 """Follows the changes of a CA file, so that a running client still connects after the cluster's CA is replaced."""
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl
@@ -49,10 +47,8 @@ class CaFile:
 
     def _load(self) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=self._path)
-        # The strict mode of Python 3.13+ rejects a CA made by `openssl req -x509`, which lacks a key usage.
+        # The default strict mode rejects a CA made by `openssl req -x509`, which lacks a key usage.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        # The file may have only an intermediate CA. Python 3.13+ allows that by default.
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         return context
 
 

@@ -14,8 +14,6 @@ cluster stores its key. That limit uses `now_s`, because the event loop's clock 
 The status and the reason of a response decide how it is handled; see docs/clients/http-clients.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
 from dataclasses import dataclass, field, replace

@@ -3,8 +3,6 @@
 The WebSocket libraries without I/O are too slow; see docs/internals/dependencies.md.
 """
 
-from __future__ import annotations
-
 import os
 from base64 import b64encode
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ Consumers use long polling. Watchers read server-sent events (HTML standard, sec
 HTTP has no pings. During a long request, the link requests `/health` to tell a slow node from a frozen one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
@@ -194,7 +192,7 @@ class HttpLink:
             return await ask(operation, body, key, seconds, wait)
         asking = asyncio.create_task(ask(operation, body, key, seconds, wait), name=f"mufakat calls {operation}")
         try:
-            # Unlike `asyncio.shield` in Python 3.14, this does not log a later failure of the task.
+            # Unlike `asyncio.shield`, this does not log a later failure of the task.
             await asyncio.wait([asking])
         except asyncio.CancelledError:
             asyncio.get_running_loop().call_later(UNDO_WAIT_SECONDS, asking.cancel)

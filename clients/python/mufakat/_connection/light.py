@@ -59,7 +59,7 @@ class LightSocket:
         self._writer.write(request)
         try:
             return head_of(await self._reader.readuntil(END_OF_HEAD))
-        except (OSError, EOFError, asyncio.LimitOverrunError):
+        except OSError, EOFError, asyncio.LimitOverrunError:
             return Head(0, {})
 
     async def receive(self) -> _Message:

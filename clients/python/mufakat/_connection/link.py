@@ -3,8 +3,6 @@
 `websocket.WebSocketLink` sends all requests over one WebSocket. `http.HttpLink` is the plain HTTP fallback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from random import random
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from ..backoff import Backoff
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from .http import HttpLink
 
 #: A connection to one node.
-Link: TypeAlias = "WebSocketLink | HttpLink"
+type Link = WebSocketLink | HttpLink
 #: Any connection that can carry an attempt.
-Connection: TypeAlias = "Link | BlockingSocket"
+type Connection = Link | BlockingSocket
 
 #: For this long after a node has failed, all other nodes are tried first.
 AVOIDED_SECONDS = 5.0
@@ -367,7 +367,7 @@ async def is_healthy(connector: Connector, address: str, headers: Mapping[str, s
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
             status, is_sick = await connector.read_readiness(address, headers)
-    except (Unreachable, TimeoutError):
+    except Unreachable, TimeoutError:
         return False
     return status < 500 and not is_sick
 

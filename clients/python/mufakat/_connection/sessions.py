@@ -1,7 +1,5 @@
 """Connects with aiohttp. Creates the HTTP sessions of a client, with their connection pools and name lookups."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Mapping

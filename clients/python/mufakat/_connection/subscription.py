@@ -3,8 +3,6 @@
 A full node rejects only further subscriptions. So the client's calls and its other subscriptions stay there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

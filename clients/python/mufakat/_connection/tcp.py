@@ -1,7 +1,5 @@
 """Sets and reads the TCP options of a connection. `resets` explains why connections end with a reset."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reports that older nodes do not support a request. The caller decides whether it may omit the new field."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from itertools import count

@@ -4,14 +4,10 @@ asyncio's events, semaphores and tasks search all their waiters for the one that
 out together would block the event loop for seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Coroutine
-from typing import Any, Generic, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
 class Waiters:
@@ -67,7 +63,7 @@ class Flag:
             await self._waiters.wait()
 
 
-class SharedTask(Generic[Result]):
+class SharedTask[Result]:
     """A task that continues if its callers are cancelled."""
 
     def __init__(self, work: Coroutine[Any, Any, Result], name: str) -> None:

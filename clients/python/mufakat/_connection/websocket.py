@@ -11,8 +11,6 @@ nothing, not even a pong, for `SILENT_SECONDS`. It does so sooner if the kernel 
 write, whose caller no longer waits. Otherwise that write could arrive after the caller's next one, at another node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

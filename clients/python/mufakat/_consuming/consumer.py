@@ -1,7 +1,5 @@
 """Receives the messages of a source, and extends their visibility timeout until they are settled."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

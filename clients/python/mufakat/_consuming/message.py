@@ -1,7 +1,5 @@
 """A delivered message, and the requests that settle or extend it. `messages` describes its life cycle."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -10,7 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 from .._arguments import seconds, several, text
 from .._client_base import ClientBase
@@ -42,7 +40,6 @@ _OMITTED_FRAMES = "\n  ...\n"
 #: After these errors, a later attempt to settle a message may succeed.
 _TEMPORARY = (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown)
 
-Payload = TypeVar("Payload")
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -98,7 +95,7 @@ class Receiver(Protocol):
     def discard_soon(self, delivery: Mapping[str, str]) -> None: ...
 
 
-class Message(Generic[Payload]):
+class Message[Payload]:
     """A delivered message. `async with` acknowledges it when the body succeeds. If the body raises, the message is
     redelivered later, or treated as a `Reject`, `Snooze` or `Hold` asks. Each exception propagates.
 

@@ -1,7 +1,5 @@
 """Validates the list or the prefix of the queues that a program receives from."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from .._arguments import several, text

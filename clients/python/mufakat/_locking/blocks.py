@@ -7,25 +7,22 @@ block is recognized by the generator's frame.
 If the ending block is unknown, any hold may still be in use. Its release then waits until all blocks have ended.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from _thread import RLock
 from asyncio import Task
 from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from types import FrameType
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from .._owners import DELEGATING, Caller
 
-Hold = TypeVar("Hold")
 Owner = Caller | Task[Any] | None
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
-class _Block(NamedTuple, Generic[Hold]):
+class _Block[Hold](NamedTuple):
     hold: Hold
     owner: Owner
     generator: FrameType | None
@@ -39,7 +36,7 @@ def generator_frame() -> FrameType | None:
     return frame if frame is not None and frame.f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR) else None
 
 
-class Blocks(Generic[Hold]):
+class Blocks[Hold]:
     """The active blocks of one lock object. It is thread-safe."""
 
     def __init__(self, key: str) -> None:

@@ -4,8 +4,6 @@
 stops the event loop a second time. So each leader is *dismissed* first. It loses its lock, or stops waiting for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ The requests of one owner share one place. So the next request is sent while the
 Both get the same result, and only the newest is awaited.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

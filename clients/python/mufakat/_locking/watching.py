@@ -1,7 +1,5 @@
 """Implements `Lock.watch`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 
@@ -29,7 +27,7 @@ class LockHolder:
     value: str
 
 
-async def watch_holders(client: ClientBase, key: str) -> AsyncGenerator[list[LockHolder], None]:
+async def watch_holders(client: ClientBase, key: str) -> AsyncGenerator[list[LockHolder]]:
     body = {"key": key}
     subscription = Subscription(client.calls, "lock.watch", lambda: body, lambda: WATCHED_MAX)
     try:

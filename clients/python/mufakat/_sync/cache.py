@@ -1,11 +1,9 @@
 """The cache API of `mufakat.sync`."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar, Unpack, cast, overload
+from typing import Any, Unpack, cast, overload
 
 import msgspec
 
@@ -18,11 +16,9 @@ from .._caching.unused_leases import UnusedLeases
 from .._connection.blocking_pool import FirstAttempt
 from .._threads import Portal
 from .._values import batches, from_stored
-from ..caches import Arguments, CachedFunction, CachedOptions, Caching, Change, Method, Versioned
+from ..caches import AnyMethod, CachedFunction, CachedOptions, Caching, Change, Versioned
 from ..errors import Unavailable
 from .calls import BlockingCalls, finished
-
-Value = TypeVar("Value")
 
 
 class _BlockingCache(caches.Cache):
@@ -55,7 +51,7 @@ class Cache:
     def get(self, key: str) -> Any: ...
 
     @overload
-    def get(self, key: str, *, type: type[Value]) -> Value | None: ...
+    def get[Value](self, key: str, *, type: type[Value]) -> Value | None: ...
 
     def get(self, key: str, *, type: Any = Any) -> Any:
         """Returns the value, or None if the key is absent."""
@@ -67,7 +63,7 @@ class Cache:
     def get_versioned(self, key: str) -> Versioned[Any]: ...
 
     @overload
-    def get_versioned(self, key: str, *, type: type[Value]) -> Versioned[Value | None]: ...
+    def get_versioned[Value](self, key: str, *, type: type[Value]) -> Versioned[Value | None]: ...
 
     def get_versioned(self, key: str, *, type: Any = Any) -> Versioned[Any]:
         """Returns the value and its version. An absent key has None and the version 0."""
@@ -136,7 +132,7 @@ class Cache:
         """Deletes all values with this tag, even outside this object's key prefix. Returns their number."""
         return finished(self._blocking.invalidate(tag))
 
-    def get_or_set(
+    def get_or_set[Value](
         self,
         key: str,
         load: Callable[[str], Value],
@@ -151,7 +147,7 @@ class Cache:
         call = self._cache._call_maker(ttl, lease, required)(CallKey(key, tags), result_type_of(load, type))
         return self._fill(call, lambda: load(key))
 
-    def _fill(self, call: CachedCall, load: Callable[[], Value]) -> Value:
+    def _fill[Value](self, call: CachedCall, load: Callable[[], Value]) -> Value:
         first = self._read_here(call) if uses_cache(self._client, call) else None
         if first is not None and first.status == 200 and first.body["hit"]:
             try:
@@ -194,10 +190,12 @@ class Cache:
             self._portal.begin(undo())
 
     @overload
-    def cached(self, function: Method, /) -> Method: ...
+    def cached[Method: AnyMethod](self, function: Method, /) -> Method: ...
 
     @overload
-    def cached(self, function: Callable[Arguments, Value], /) -> CachedFunction[Arguments, Value, bool]: ...
+    def cached[**Arguments, Value](
+        self, function: Callable[Arguments, Value], /
+    ) -> CachedFunction[Arguments, Value, bool]: ...
 
     @overload
     def cached(self, /, **options: Unpack[CachedOptions]) -> Caching[bool]: ...

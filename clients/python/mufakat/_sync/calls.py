@@ -3,10 +3,8 @@
 Only an operation that keeps no state on its connection may take this way. Acks and lock requests must not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from .._client_base import ClientBase
 from .._connection.blocking_pool import FirstAttempt
@@ -14,8 +12,6 @@ from .._connection.calls import UNKNOWN_STATUSES, outcome_unknown
 from .._system_threads import has_green_sockets
 from .._threads import Portal
 from ..errors import Unavailable
-
-Result = TypeVar("Result")
 
 
 class BlockingCalls:
@@ -55,7 +51,7 @@ class BlockingCalls:
             raise
 
 
-def finished(work: Coroutine[Any, Any, Result]) -> Result:
+def finished[Result](work: Coroutine[Any, Any, Result]) -> Result:
     """Runs a coroutine that blocks instead of suspending, and returns its result."""
     try:
         work.send(None)

@@ -1,7 +1,5 @@
 """The lock API of `mufakat.sync`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

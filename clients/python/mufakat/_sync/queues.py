@@ -1,34 +1,31 @@
 """The queue API of `mufakat.sync`. A `progress` function runs in the thread of the client."""
 
-from __future__ import annotations
-
+import builtins
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic, ParamSpec, overload
+from typing import Any, overload
 
 import mufakat
 
 from .._annotations import ANNOTATION
 from .._arguments import key_of, several, several_payloads
 from .._hooks import ask_observed
-from .._payload_types import OF_THE_QUEUE, Carried
+from .._payload_types import OF_THE_QUEUE
 from .._sweeps import Progress
 from .._threads import Portal
 from ..backoff import Backoff
 from ..holds import Scope
-from ..messages import RETRY, Draft, Payload
+from ..messages import RETRY, Draft
 from ..moves import Move
 from ..queue_admin import DeadLetter, GroupLimits
 from ..queues import Dedup, Worker, WorkerFunction
 from ..schedules import Missed, Schedule, ScheduleDedup
 from .calls import BlockingCalls, finished
 
-Arguments = ParamSpec("Arguments")
 
-
-class Message(Generic[Payload]):
+class Message[Payload]:
     """A delivered message; see `mufakat.Message`."""
 
     def __init__(self, portal: Portal, message: mufakat.Message[Payload]) -> None:
@@ -107,7 +104,7 @@ class DeadLetters:
 
     def list(
         self, limit: int = 100, *, after: str = "", contains: str = "", group: str | None = None
-    ) -> list[DeadLetter]:
+    ) -> builtins.list[DeadLetter]:
         """Returns dead letters, oldest first. `after` is an id to start after; `contains` filters by payload text."""
         return self._portal.run(self._dead.list(limit, after=after, contains=contains, group=group))
 
@@ -119,7 +116,7 @@ class DeadLetters:
         return self._portal.run(self._dead.redrive(chosen, group=group, progress=progress))
 
 
-class Receiving(Generic[Carried]):
+class Receiving[Carried = Any]:
     """The methods that receive messages. `Queue` and `Queues` share them."""
 
     def __init__(self, portal: Portal, receiving: mufakat.Queue[Carried] | mufakat.Queues[Carried]) -> None:
@@ -130,7 +127,7 @@ class Receiving(Generic[Carried]):
     def consume(self, *, concurrency: int = 1) -> Iterator[Message[Carried]]: ...
 
     @overload
-    def consume(self, *, type: type[Payload], concurrency: int = 1) -> Iterator[Message[Payload]]: ...
+    def consume[Payload](self, *, type: type[Payload], concurrency: int = 1) -> Iterator[Message[Payload]]: ...
 
     def consume(self, *, type: Any = OF_THE_QUEUE, concurrency: int = 1) -> Iterator[Message[Any]]:
         """Yields messages as they arrive, until the caller stops iterating."""
@@ -141,7 +138,7 @@ class Receiving(Generic[Carried]):
     def take(self, *, wait: float = 0.0) -> Message[Carried] | None: ...
 
     @overload
-    def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
+    def take[Payload](self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
 
     def take(self, *, type: Any = OF_THE_QUEUE, wait: float = 0.0) -> Message[Any] | None:
         """Returns one message, or None after `wait` seconds. A node failure does not requeue the message."""
@@ -152,7 +149,7 @@ class Receiving(Generic[Carried]):
     def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Carried]]: ...
 
     @overload
-    def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
+    def take_many[Payload](self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
 
     def take_many(self, count: int, *, type: Any = OF_THE_QUEUE, wait: float = 0.0) -> list[Message[Any]]:
         """Like `take`, but returns up to `count` messages as soon as at least one is available."""
@@ -165,10 +162,10 @@ class Receiving(Generic[Carried]):
         return self._portal.run(self._receiving.ack_many(inner))
 
     @overload
-    def worker(self, function: WorkerFunction[Carried, Arguments], /) -> Worker[Arguments]: ...
+    def worker[**Arguments](self, function: WorkerFunction[Carried, Arguments], /) -> Worker[Arguments]: ...
 
     @overload
-    def worker(
+    def worker[**Arguments](
         self,
         function: None = None,
         /,
@@ -194,11 +191,11 @@ class Receiving(Generic[Carried]):
         return make if function is None else make(function)
 
 
-class Queues(Receiving[Carried]):
+class Queues[Carried = Any](Receiving[Carried]):
     """A set of queues to receive from; see `mufakat.Queues`."""
 
 
-class Queue(Receiving[Carried]):
+class Queue[Carried = Any](Receiving[Carried]):
     """A message queue; see `mufakat.Queue`."""
 
     def __init__(self, portal: Portal, queue: mufakat.Queue[Carried]) -> None:

@@ -5,8 +5,6 @@ task, taskiq drops the message without telling the broker. So this module observ
 message's `data`, which is the first step of its processing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ An *occurrence* is one such run: a minute that matches a cron expression, the ti
 period of an interval schedule. Periods are counted from 1970, because the schedulers start at different times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, is_dataclass
 from datetime import UTC, datetime, timedelta

@@ -10,8 +10,6 @@ Every sender forwards all messages in the relay queue, even if its own message w
 arrives if its sender died before forwarding it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -5,8 +5,6 @@ waiting tasks could later start faster than it allows. Other queues are not slow
 can run while all threads are busy.
 """
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 from time import monotonic

@@ -1,7 +1,5 @@
 """`run` of the sync client. The workers run in the client's event loop, and the caller's thread waits."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from inspect import iscoroutinefunction

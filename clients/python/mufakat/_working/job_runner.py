@@ -1,7 +1,5 @@
 """Runs the job of one message: the checks before it, the call of the function, and the report of its end."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The running jobs of a worker. The library and `mufakat queue run` drain them in the same way."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

@@ -7,8 +7,6 @@ The thread does this only as long as the loop moves from task to task. If one ca
 other workers get them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

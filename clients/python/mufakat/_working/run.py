@@ -8,8 +8,6 @@
 | SIGTERM | they get the drain time, then all are requeued | `SystemExit`, when all runs have drained |
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -6,8 +6,6 @@ A thread supervises these steps, because a job may hang or block its event loop,
 second SIGTERM ends the process at once.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import atexit

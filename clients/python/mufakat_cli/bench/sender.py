@@ -5,7 +5,6 @@ the cluster stores a limited number. So requests have no key, and the workloads 
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -15,8 +14,6 @@ from mufakat._connection.nodes import Link
 
 from ..errors import CommandFailed
 from .generator import OperationFailed
-
-Response = TypeVar("Response")
 
 #: These replace the node's messages, whose advice to retry does not apply here.
 _SHORT_MESSAGES = {
@@ -47,7 +44,7 @@ class Sender:
         except Unreachable as error:
             raise RequestFailed(f"No node of `{group}` can be reached ({error}).") from None
 
-    async def ask(self, operation: str, body: Mapping[str, object], kind: type[Response]) -> Response:
+    async def ask[Response](self, operation: str, body: Mapping[str, object], kind: type[Response]) -> Response:
         """Returns the response, in which `ok` may be false.
 
         Raises:
@@ -73,7 +70,7 @@ class Sender:
         raise RequestFailed(f"{operation}: {message}", is_unknown=failed.is_unknown)
 
 
-def _parse(operation: str, body: Mapping[str, object], kind: type[Response]) -> Response:
+def _parse[Response](operation: str, body: Mapping[str, object], kind: type[Response]) -> Response:
     try:
         return msgspec.convert(body, kind, strict=False)
     except msgspec.ValidationError as error:

@@ -44,7 +44,7 @@ class Tally:
         else:
             self._add_errors(str(error), 1)
 
-    def extend(self, later: "Tally") -> None:
+    def extend(self, later: Tally) -> None:
         """Appends the next period."""
         self.seconds += later.seconds
         self.successes += later.successes

@@ -156,7 +156,7 @@ def _is_in_group(pid: int, group: int) -> bool:
         return False
 
 
-def _execute(words: Sequence[str], permission: int, report: Callable[[str, int], None]) -> "NoReturn":
+def _execute(words: Sequence[str], permission: int, report: Callable[[str, int], None]) -> NoReturn:
     """Runs in the forked child: waits for a byte on the pipe `permission`, and then executes the command."""
     code = NOT_EXECUTABLE
     try:

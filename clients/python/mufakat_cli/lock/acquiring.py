@@ -18,7 +18,7 @@ RELEASE_SECONDS = 2.0
 
 
 async def acquire_and_print(
-    client: "ClientBase",
+    client: ClientBase,
     fields: Mapping[str, Any],
     wait: float,
     period: Period | None,
@@ -59,7 +59,7 @@ async def acquire_and_print(
 
 
 async def _acquire(
-    client: "ClientBase", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
+    client: ClientBase, fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
     """Sends `lock.acquire` and returns the response. Releases the lock again if the next period is already done."""
     from mufakat import MufakatError
@@ -76,12 +76,12 @@ async def _acquire(
     return {"ok": False, "reason": "done", "period": period.following}
 
 
-async def _release(client: "ClientBase", key: str, owner: str) -> None:
+async def _release(client: ClientBase, key: str, owner: str) -> None:
     from mufakat import MufakatError
 
     try:
         async with asyncio.timeout(RELEASE_SECONDS):
             await client.ask("lock.release", {"key": key, "client_id": owner})
-    except (MufakatError, TimeoutError):
+    except MufakatError, TimeoutError:
         message = f"`{key}` may still be held. To release it: mufakat lock release {key} --owner {owner}"
         click.echo(visible(message), err=True)

@@ -204,7 +204,7 @@ def status_command(cluster: Cluster, key: str) -> None:
 def watch_command(cluster: Cluster, key: str, count: int | None) -> None:
     """Print the holders of the lock KEY, and a new line after each change."""
 
-    async def follow(client: "ClientBase") -> None:
+    async def follow(client: ClientBase) -> None:
         from mufakat import Lock
 
         left = count
@@ -397,7 +397,7 @@ def _me() -> str:
     """Returns `user@host`, the readable part of an owner name."""
     try:
         user = getpass.getuser()
-    except (ImportError, KeyError, OSError):
+    except ImportError, KeyError, OSError:
         # In a container, the user id may have no name. A Windows service may have no user id either.
         user = str(os.getuid()) if hasattr(os, "getuid") else "service"
     return f"{user}@{socket.gethostname()}"

@@ -35,7 +35,7 @@ class Period(NamedTuple):
     #: The name of the next period. None for a label that the user has chosen.
     following: str | None = None
 
-    async def is_overtaken(self, client: "ClientBase", key: str) -> bool:
+    async def is_overtaken(self, client: ClientBase, key: str) -> bool:
         """Returns True if the next period is done, for example on a host whose clock is ahead. Needs the lock.
 
         The caller then skips the job. A lock stores only one done period, so a run for Monday would overwrite

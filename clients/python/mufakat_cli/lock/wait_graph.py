@@ -31,7 +31,7 @@ class WaitGraph:
                 self._waiters[edge["key"]].append((edge["place"], edge["owner"]))
         self._shown: set[str] = set()
 
-    def trees(self) -> "list[Tree]":
+    def trees(self) -> list[Tree]:
         """Returns a tree for each lock that has waiters. An unknown holder is shown as "another owner"."""
         waiting = {owner for waiters in self._waiters.values() for _, owner in waiters}
         found = []
@@ -42,12 +42,12 @@ class WaitGraph:
         unlisted = (key for key in self._waiters if key not in held)
         return [*found, *(self._lock_tree(f"another owner holds {key}", key) for key in unlisted)]
 
-    def _below(self, owner: str) -> "list[Tree]":
+    def _below(self, owner: str) -> list[Tree]:
         """Returns a tree for each lock of `owner` that has waiters."""
         self._shown.add(owner)
         return [self._lock_tree(f"{owner} holds {key}", key) for key in self._held[owner] if key in self._waiters]
 
-    def _lock_tree(self, title: str, key: str) -> "Tree":
+    def _lock_tree(self, title: str, key: str) -> Tree:
         from rich.text import Text
         from rich.tree import Tree
 

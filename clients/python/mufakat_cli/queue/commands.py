@@ -80,7 +80,7 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # not generic before c
     def convert(self, value: Any, param: click.Parameter | None, context: click.Context | None) -> str:
         try:
             return _moment(value).astimezone(UTC).isoformat()
-        except (ValueError, OverflowError, OSError):
+        except ValueError, OverflowError, OSError:
             self.fail(f"{value!r} is not a time such as 08:00 or 2026-12-21T08:00:00+01:00.", param, context)
 
 
@@ -342,7 +342,7 @@ def run_command(
     concurrency: int,
     idle: float | None,
     drain: float,
-    hold: "Scope | None",
+    hold: Scope | None,
     delay: float | None,
     *,
     has_separator: bool,

@@ -19,7 +19,7 @@ def ask_for_group(cluster: Cluster, operation: str, *, changes: bool = True, **f
 
     body = {name: value for name, value in fields.items() if value is not None}
 
-    async def ask(client: "ClientBase") -> dict[str, Any]:
+    async def ask(client: ClientBase) -> dict[str, Any]:
         return await ask_if_supported(client.calls, operation, body, "group", changes=changes)
 
     return cluster.run(ask)

@@ -22,7 +22,7 @@ def with_set_options(command: Callable[..., None]) -> Callable[..., None]:
     return prefix(strict(command))
 
 
-def source_from(names: Sequence[str], prefix: str | None, *, is_strict: bool) -> "Source":
+def source_from(names: Sequence[str], prefix: str | None, *, is_strict: bool) -> Source:
     """Returns the queues of a command line. Raises `click.UsageError` if the arguments contradict each other."""
     # Imported late, so that `--help` stays fast.
     from mufakat._consuming.source import NAMES_MAX, Source
@@ -40,7 +40,7 @@ def source_from(names: Sequence[str], prefix: str | None, *, is_strict: bool) ->
     return Source(unique, prefix or "", is_strict)
 
 
-async def find_held_back(client: "ClientBase", source: "Source") -> Mapping[str, Any] | None:
+async def find_held_back(client: ClientBase, source: Source) -> Mapping[str, Any] | None:
     """Returns a queue of the source whose ready messages wait for a limit. Prefers one that is only slowed down."""
     if source.is_single:
         stats = await client.ask("queue.stats", {"queue": source.names[0]}, changes=False)
@@ -60,7 +60,7 @@ async def find_held_back(client: "ClientBase", source: "Source") -> Mapping[str,
     return min(found.values(), key=is_stopped, default=None)
 
 
-async def _listed(client: "ClientBase", **query: Any) -> AsyncGenerator[Mapping[str, Any]]:
+async def _listed(client: ClientBase, **query: Any) -> AsyncGenerator[Mapping[str, Any]]:
     while True:
         response = await client.ask("queue.list", {**query, "limit": PAGE_MAX}, changes=False)
         for queue in response["queues"]:

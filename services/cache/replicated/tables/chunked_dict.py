@@ -9,16 +9,13 @@ log indexes. To remove a key, the caller passes the log index at which the key w
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import chain
-from typing import Generic, TypeVar
-
-Value = TypeVar("Value")
 
 #: When a chunk has this many keys, the next log entry starts a new chunk. Small chunks make it fast to find the
 #: oldest key, because a dict finds its first key by scanning past the slots of deleted keys.
 CHUNK_MAX = 2_048
 
 
-class ChunkedDict(Generic[Value]):
+class ChunkedDict[Value]:
     """Maps string keys to values, in insertion order.
 
     Args:

@@ -115,7 +115,7 @@ class Tags:
 
     def count_new(self, tags: tuple[str, ...]) -> int:
         """Returns how many of these distinct tags have no live line."""
-        return len(tags) - sum(map(contains, self._parts_of(tags), tags))
+        return len(tags) - sum(map(contains, self._parts_of(tags), tags, strict=False))
 
     def keys_of(self, tag: str) -> KeySet:
         found = self.live.get(tag)

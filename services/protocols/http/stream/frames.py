@@ -72,7 +72,7 @@ def only_request_in(frame: bytes) -> StreamRequest | None:
     """Returns the request of a frame, or None if the frame is not a list of exactly one request."""
     try:
         return _decode_one(frame)[0]
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

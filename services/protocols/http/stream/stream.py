@@ -339,7 +339,7 @@ class Stream:
                 return
             try:
                 waits = operation.kind is Kind.EVENTS or (operation.has_wait and decode_wait(asked.body).wait)
-            except (DecodeError, RecursionError):
+            except DecodeError, RecursionError:
                 # The request's task reports the invalid body.
                 waits = False
             if waits or operation.name in RENEWALS:

@@ -11,7 +11,7 @@ from mufakat_server.services.cache.replicated.limits import ELEMENT_OVERHEAD_BYT
 
 from ..datatypes.containers import replace
 from ..rdb.errors import RdbError, WrongFooter
-from ..rdb.meter import Item, Meter
+from ..rdb.meter import Meter
 from ..rdb.payloads import decode, encode
 from ..rdb.stored import elements_of, largest_element, stored_bytes, value_of
 from ..rdb.values import Value, without_due_fields
@@ -37,7 +37,7 @@ class _Pacer(Meter):
     def __init__(self, staged: StagedChanges) -> None:
         self._staged = staged
 
-    def paced(self, items: Iterable[Item]) -> Iterable[Item]:
+    def paced[Item](self, items: Iterable[Item]) -> Iterable[Item]:
         return chain.from_iterable(chunks(self._staged, items))
 
     def strings(self, strings: Collection[bytes]) -> Iterable[bytes]:

@@ -69,9 +69,9 @@ class RedisConnection(asyncio.Protocol):
 
     def __init__(
         self,
-        on_open: "Callable[[RedisConnection, asyncio.Transport], Session]",
-        on_active: "Callable[[RedisConnection], None]",
-        on_close: "Callable[[RedisConnection], None]",
+        on_open: Callable[[RedisConnection, asyncio.Transport], Session],
+        on_active: Callable[[RedisConnection], None],
+        on_close: Callable[[RedisConnection], None],
     ) -> None:
         self._on_open = on_open
         self._on_active = on_active

@@ -222,14 +222,14 @@ class Stream(Container):
         stem = prefix.rstrip(b"\xff")
         return self.rank(prefix), self.rank(stem[:-1] + bytes([stem[-1] + 1]))
 
-    def group(self, name: bytes) -> "Group | None":
+    def group(self, name: bytes) -> Group | None:
         packed = self.find(GROUP + name)[1]
         if packed is None:
             return None
         last_id, read = _unpack(packed)
         return Group(self, name, int.from_bytes(last_id), read)
 
-    def groups(self) -> list["Group"]:
+    def groups(self) -> list[Group]:
         keys = self.read(*self.with_prefix(GROUP))[0]
         return [group for key in keys if (group := self.group(key[len(GROUP) :]))]
 

@@ -1,4 +1,6 @@
-"""Decompresses LZF, with which Redis compresses strings. No library for it has wheels for every supported Python.
+"""Decompresses LZF, with which Redis compresses strings.
+
+python-neo-lzf does that 30 times as fast as `decode`, but has no wheels for Python 3.15. Delete `decode` once it has.
 
 The data is a sequence of items. Each letter is one bit:
 
@@ -9,16 +11,34 @@ The data is a sequence of items. Each letter is one bit:
 A copy may be longer than its distance. It then repeats its own output.
 """
 
+import sys
+
 from .meter import Meter
+
+if sys.version_info < (3, 15):
+    import lzf
 
 #: Three bytes stand for at most 264 bytes.
 RATIO_MAX = 88
+#: The library takes sizes as C integers.
+BYTES_MAX = (1 << 31) - 1
 #: This many bytes of input are decoded without a pause.
 SLICE_BYTES = 4096
 
 
 def decompress(data: bytes, size: int, meter: Meter) -> bytes | None:
     """Returns None unless `data` is intact and stands for exactly `size` bytes."""
+    if sys.version_info >= (3, 15):
+        return decode(data, size, meter)
+    try:
+        output: bytes | None = lzf.decompress(data, size)
+    except ValueError:
+        return None
+    return output if output is not None and len(output) == size else None
+
+
+def decode(data: bytes, size: int, meter: Meter) -> bytes | None:
+    """Works like `decompress`, without the library."""
     output, at = bytearray(), 0
     try:
         while at < len(data) and len(output) < size:

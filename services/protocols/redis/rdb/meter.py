@@ -1,15 +1,12 @@
 """Lets the caller of a conversion pause it and limit its memory."""
 
 from collections.abc import Collection, Iterable
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
 class Meter:
     """Every long loop of this package goes through a meter. This one does nothing; a node uses a subclass."""
 
-    def paced(self, items: Iterable[Item]) -> Iterable[Item]:
+    def paced[Item](self, items: Iterable[Item]) -> Iterable[Item]:
         """Returns the items for one loop, which takes a few microseconds for each."""
         return items
 

@@ -46,7 +46,7 @@ def _read(reader: Reader, parse: Callable[[bytes], Iterator[bytes]], what: str) 
         while chunk := [*islice(rest, _CHUNK_ELEMENTS)]:
             reader.meter.allocate(len(chunk), 0)
             elements += chunk
-    except (IndexError, KeyError):
+    except IndexError, KeyError:
         raise reader.error(f"{what} is damaged") from None
     return elements
 

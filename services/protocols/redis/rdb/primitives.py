@@ -115,7 +115,7 @@ class Reader:
     def _decompressed(self) -> bytes:
         compressed_size, size = self.length(), self.length()
         compressed = self.take(compressed_size)
-        if not 0 < size <= lzf.RATIO_MAX * compressed_size:
+        if not 0 < size <= lzf.RATIO_MAX * compressed_size or max(size, compressed_size) > lzf.BYTES_MAX:
             raise self.error("a compressed string has an impossible size")
         self.meter.decompress(size)
         string = lzf.decompress(compressed, size, self.meter)

@@ -205,11 +205,11 @@ _COMMON_TYPES: dict[int, Callable[[Reader], Value]] = {
     21: partial(read_stream, revision=3),
 }
 #: Redis and Valkey give different meanings to the later numbers. Only release candidates of Redis used 22 and 23.
-_REDIS_TYPES = _COMMON_TYPES | {
+_REDIS_TYPES: dict[int, Callable[[Reader], Value]] = _COMMON_TYPES | {
     24: _redis_timed_hash,
     25: _redis_packed_timed_hash,
     26: partial(read_stream, revision=4),
     27: partial(read_stream, revision=5),
     28: _array,
 }
-_VALKEY_TYPES = _COMMON_TYPES | {22: _valkey_timed_hash}
+_VALKEY_TYPES: dict[int, Callable[[Reader], Value]] = _COMMON_TYPES | {22: _valkey_timed_hash}

@@ -86,7 +86,7 @@ def _node_entries(reader: Reader) -> Iterator[_Entry]:
                 live += 1
                 yield _ID.pack((base_ms + ms) & _ALL_BITS, (base_sequence + sequence) & _ALL_BITS), tuple(fields)
         is_intact = at == len(elements) and live == int(elements[0])
-    except (IndexError, ValueError, struct.error):
+    except IndexError, ValueError, struct.error:
         is_intact = False
     if not is_intact:
         raise reader.error("the entries of a stream are damaged")

@@ -101,7 +101,7 @@ def double(text: bytes, problem: str = "value is not a valid float") -> float:
 def decimal(text: bytes, problem: str = "value is not a valid float") -> Decimal:
     try:
         number = Decimal(text.decode("ascii"))
-    except (UnicodeDecodeError, InvalidOperation):
+    except UnicodeDecodeError, InvalidOperation:
         number = Decimal("nan")
     if number.is_nan() or _UNDERSCORE in text or text != text.strip():
         raise RedisError(f"ERR {problem}")

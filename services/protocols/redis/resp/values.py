@@ -72,13 +72,13 @@ def from_json(stored: bytes) -> bytes:
             return stored[1:-1]
         try:
             return _decode_text(stored).encode() if len(stored) <= SLICE_BYTES else _from_long_text(stored)
-        except (msgspec.DecodeError, UnicodeEncodeError):
+        except msgspec.DecodeError, UnicodeEncodeError:
             # A lone surrogate is valid in JSON but cannot be encoded as UTF-8.
             return stored
     if stored[0] == _BRACE and b'"$bytes"' in stored:
         try:
             return _decode_bytes(stored).value
-        except (msgspec.DecodeError, ValueError):
+        except msgspec.DecodeError, ValueError:
             return stored
     return stored
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.settings.tokens import Token
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 AUDITED_WORDS_MAX = 16
 #: While the node has too many pending requests, a command tries again at this interval.
 OVERLOADED_POLL_S = 0.02
-
-Result = TypeVar("Result")
 
 
 class RedisCall(Call["CacheMachine"]):
@@ -95,10 +93,10 @@ class RedisCall(Call["CacheMachine"]):
     def replicate_without_key(self, command: Command[ResultT]) -> Coroutine[Any, Any, ResultT]:
         return self._once_admitted(partial(super().replicate_without_key, command))
 
-    async def linearizable(self) -> "CacheMachine":
+    async def linearizable(self) -> CacheMachine:
         return await self._once_admitted(super().linearizable)
 
-    async def _once_admitted(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
+    async def _once_admitted[Result](self, attempt: Callable[[], Awaitable[Result]]) -> Result:
         """Waits while the node starts, or while other clients overload it and the log advances. Redis clients do not
         retry by themselves. The limit of connections also limits the number of waiting commands."""
         if self.context.starting:

@@ -65,7 +65,7 @@ class ScriptRunner(Protocol):
 
     def run(
         self,
-        staged: "StagedChanges",
+        staged: StagedChanges,
         text: bytes,
         digest: str,
         keys: list[bytes],
@@ -74,7 +74,7 @@ class ScriptRunner(Protocol):
         is_read_only: bool = False,
     ) -> Any: ...
 
-    def check(self, staged: "StagedChanges", text: bytes) -> None: ...
+    def check(self, staged: StagedChanges, text: bytes) -> None: ...
 
 
 class StagedChanges(Savepoints):

@@ -39,7 +39,7 @@ class Draft(Struct, frozen=True):
         """Returns the size in a log entry, in bytes. Callers can thus measure a draft like a `bytes` value."""
         return self.size
 
-    def after(self, splices: list[Splice], value: Collection) -> "Draft":
+    def after(self, splices: list[Splice], value: Collection) -> Draft:
         """Returns a new draft with `splices` added. `value` is the collection after them."""
         size = self.size + SPLICE_OVERHEAD_BYTES * len(splices)
         for _, _, keys, values in splices:

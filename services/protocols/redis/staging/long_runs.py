@@ -10,11 +10,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import copy_context
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # typed, but without a py.typed marker
 
-Result = TypeVar("Result")
 AroundSlice = Callable[[], AbstractAsyncContextManager[None]]
 
 PACED_ITEMS = 2_000
@@ -46,7 +45,7 @@ class LongRun:
         """Makes the current pause, and then `run`, raise `Abandoned`."""
         self._is_abandoned = True
 
-    def paced(self, items: Iterable[Result]) -> Iterator[Result]:
+    def paced[Result](self, items: Iterable[Result]) -> Iterator[Result]:
         """Yields items that each take a few microseconds of work, and pauses regularly."""
         for number, item in enumerate(items, 1):
             if not number % PACED_ITEMS:
@@ -62,7 +61,7 @@ class LongRun:
         if self._is_abandoned:
             raise Abandoned
 
-    async def run(self, function: Callable[[], Result], around_slice: AroundSlice = nullcontext) -> Result:
+    async def run[Result](self, function: Callable[[], Result], around_slice: AroundSlice = nullcontext) -> Result:
         """Runs each slice of `function` in a context from `around_slice`."""
         if self._is_abandoned:
             raise Abandoned

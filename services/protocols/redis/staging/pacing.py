@@ -7,11 +7,9 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from heapq import merge
 from itertools import chain, islice
-from typing import Any, TypeVar
+from typing import Any
 
 from .changes import StagedChanges
-
-Item = TypeVar("Item")
 
 #: The steps for one turn of a simple loop, and the bytes that are copied or hashed in one step.
 ITEM_STEPS, STEP_BYTES = 10, 64
@@ -21,7 +19,7 @@ CHUNK_ITEMS, SORTED_ITEMS = 512, 8192
 CHUNK_BYTES = 1 << 20
 
 
-def chunks(staged: StagedChanges, items: Iterable[Item], size: int = 0) -> Iterator[list[Item]]:
+def chunks[Item](staged: StagedChanges, items: Iterable[Item], size: int = 0) -> Iterator[list[Item]]:
     """Yields the items in lists of `size`, by default `CHUNK_ITEMS`. May pause before each list."""
     rest = iter(items)
     while chunk := [*islice(rest, size or CHUNK_ITEMS)]:
@@ -29,7 +27,7 @@ def chunks(staged: StagedChanges, items: Iterable[Item], size: int = 0) -> Itera
         yield chunk
 
 
-def paced(staged: StagedChanges, items: Collection[Item]) -> Iterable[Item]:
+def paced[Item](staged: StagedChanges, items: Collection[Item]) -> Iterable[Item]:
     """Returns the items for one loop, which may pause between them."""
     if len(items) > CHUNK_ITEMS:
         return chain.from_iterable(chunks(staged, items))

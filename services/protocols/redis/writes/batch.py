@@ -172,7 +172,7 @@ class Batch:
                     staged.spend(len(encoded) // BYTES_PER_STEP)
                 return [encoded]
             return [self._outcome(encode_in_pieces(reply, request.protocol))]
-        except (NeedsLongRun, RowNotRead, Abandoned):
+        except NeedsLongRun, RowNotRead, Abandoned:
             raise
         except Exception as error:
             staged.undo()

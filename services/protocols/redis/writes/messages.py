@@ -59,7 +59,7 @@ class CommandRequest(Struct, array_like=True):
         commands = self.commands if self.is_transaction else self.commands[:1]
         return any(words[0][:4].upper() == b"EVAL" for words in commands)
 
-    def sections(self) -> Iterator["CommandRequest"]:
+    def sections(self) -> Iterator[CommandRequest]:
         section, size = replace(self, commands=[]), 0
         for words in self.commands:
             for position, word in enumerate(words):
@@ -73,7 +73,7 @@ class CommandRequest(Struct, array_like=True):
                 size += WORD_OVERHEAD_BYTES + len(word)
         yield section
 
-    def extend(self, section: "CommandRequest") -> None:
+    def extend(self, section: CommandRequest) -> None:
         if self.following is Following.WORD:
             self.commands[-1] += section.commands.pop(0)
         self.commands += section.commands

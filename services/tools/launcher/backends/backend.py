@@ -168,7 +168,7 @@ class Backend(ABC):
         """Returns the last lines of the node's audit log."""
 
     @abstractmethod
-    def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+    def follow_log(self, node: Node, lines: int) -> Generator[list[str]]:
         """Yields the last lines of the log, then the new lines on each iteration. The caller must close it."""
 
     def address(self, node: Node) -> Address:

@@ -179,7 +179,7 @@ class DockerBackend(Backend):
         elif self._compose("build"):
             raise ImageNotBuilt(
                 "The image could not be built; the lines above say why. If the base image cannot be fetched, set the "
-                "environment variable MUFAKAT_BASE_IMAGE to a local Debian-like image with Python 3.11 and venv."
+                "environment variable MUFAKAT_BASE_IMAGE to a local Debian-like image with Python 3.14 and venv."
             )
         self._check_volumes()
 
@@ -347,7 +347,7 @@ class DockerBackend(Backend):
         script = f'cd "$MUFAKAT_DATA_DIR" && cat {AUDIT_NAME}.1 {AUDIT_NAME} 2> /dev/null | tail -n {lines}'
         return call_docker("exec", self._container_id(node), "sh", "-c", script).splitlines()
 
-    def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+    def follow_log(self, node: Node, lines: int) -> Generator[list[str]]:
         return follow_docker("logs", "--tail", str(lines), "--follow", self._container_id(node))
 
 

@@ -67,12 +67,12 @@ def _output(command: Sequence[str], timeout_seconds: float) -> str | None:
     """Returns a command's standard output, or None if the command failed, timed out or does not exist."""
     try:
         done = _run(command, timeout_seconds)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return done.stdout.strip() if done.returncode == 0 else None
 
 
-def _run(command: Sequence[str], timeout_seconds: float) -> "subprocess.CompletedProcess[str]":
+def _run(command: Sequence[str], timeout_seconds: float) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout_seconds, check=False
     )
@@ -112,7 +112,7 @@ def call_docker(*arguments: str, with_errors: bool = False) -> str:
     return done.stdout + done.stderr if with_errors else done.stdout
 
 
-def follow_docker(*arguments: str) -> Generator[list[str], None, None]:
+def follow_docker(*arguments: str) -> Generator[list[str]]:
     """Runs a `docker` command, and yields lists of its new output lines. Closing the generator kills the command."""
     lines: queue.Queue[str | None] = queue.Queue(LINES_WAITING_MAX)
     try:
@@ -166,7 +166,7 @@ def run_logged(command: Sequence[str], what: str, *, log_path: Path, environ: Ma
     return exit_code
 
 
-def _await_end(process: "subprocess.Popen[bytes]", what: str, progress: ProgressLine) -> int:
+def _await_end(process: subprocess.Popen[bytes], what: str, progress: ProgressLine) -> int:
     began = time.monotonic()
     try:
         while True:

@@ -123,7 +123,7 @@ class LocalBackend(Backend):
             return False
         try:
             return (directory / GROUP_ID_NAME).exists() or read_directory(directory).last_index >= index
-        except (StorageError, OSError):
+        except StorageError, OSError:
             # A running node may be writing the log. It tells its peers itself whether it has data.
             return not self.process_of(node).is_running
 
@@ -282,7 +282,7 @@ class LocalBackend(Backend):
     def audit_tail(self, node: Node, lines: int) -> list[str]:
         return _tail(Path(f"{self.log_path(node)}{AUDIT_SUFFIX}"), lines)
 
-    def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+    def follow_log(self, node: Node, lines: int) -> Generator[list[str]]:
         with contextlib.closing(LogTail(self.log_path(node))) as tail:
             yield tail.last_lines(lines)
             while True:

@@ -33,7 +33,7 @@ def restart_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_force
         while left:
             done += _restart_next(context, left, len(done), is_forced=is_forced)
             left = [node for node in left if node not in done]
-    except (ClusterError, OSError):
+    except ClusterError, OSError:
         if done:
             echo(_describe_rest(done, left))
         raise

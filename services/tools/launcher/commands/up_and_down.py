@@ -67,7 +67,7 @@ class LauncherContext:
     timeout_seconds: float | None = None
 
     @classmethod
-    def from_environ(cls, timeout_seconds: float | None = None) -> "LauncherContext":
+    def from_environ(cls, timeout_seconds: float | None = None) -> LauncherContext:
         return cls(Home.from_environ(os.environ), os.environ, timeout_seconds=timeout_seconds)
 
     def backend(self, cluster: Cluster) -> Backend:

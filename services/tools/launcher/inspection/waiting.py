@@ -6,7 +6,6 @@ import textwrap
 import time
 from collections.abc import Callable, Container, Iterator, Sequence, Sized
 from math import inf
-from typing import TypeVar
 
 from mufakat_server.services.server.reading_progress import READING, REPORT_SECONDS, parse_reading
 
@@ -19,7 +18,6 @@ from ..printing import ProgressLine
 from ..topology import Node
 from .local_view import LocalNode, LocalView, cluster_view_of
 
-Found = TypeVar("Found", bound=Sized)
 #: The reasons why a command still waits, by node id and group. The group "" stands for the whole node.
 Reasons = dict[str, dict[str, str]]
 
@@ -305,7 +303,7 @@ def wait_votes(backend: Backend, node_id: str, groups: Sequence[str], *, timeout
     )[0]
 
 
-def find_during_election(
+def find_during_election[Found: Sized](
     look: Callable[[LocalView], Found],
     backend: Backend,
     group: str,

@@ -45,7 +45,7 @@ class LogLine:
     written: datetime | None
 
     @classmethod
-    def of(cls, node_id: str, raw: str) -> "LogLine":
+    def of(cls, node_id: str, raw: str) -> LogLine:
         fields = _object(raw)
         stamp = fields.get("timestamp") if fields is not None else raw.partition(" ")[0]
         return cls(node_id, raw, fields, _time(stamp))
@@ -124,7 +124,7 @@ def _object(raw: str) -> dict[str, Any] | None:
         return None
     try:
         value = json.loads(raw)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if isinstance(value, dict) else None
 
@@ -132,7 +132,7 @@ def _object(raw: str) -> dict[str, Any] | None:
 def _time(stamp: Any) -> datetime | None:
     try:
         time = datetime.fromisoformat(stamp)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return time if time.tzinfo is not None else time.replace(tzinfo=UTC)
 

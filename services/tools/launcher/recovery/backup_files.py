@@ -126,7 +126,7 @@ def _sync_name(file: Path) -> None:
     """Makes the new name of a complete file durable, if its folder allows that."""
     try:
         RealFiles().sync_directory(file.absolute().parent)
-    except (NoDirectorySync, PermissionError):
+    except NoDirectorySync, PermissionError:
         # Some shared folders have no such sync, and a folder without read permission cannot be opened for it.
         pass
     except OSError as error:

@@ -211,7 +211,7 @@ def _group_ids(archive: Path) -> dict[str, str]:
     try:
         spans = member_spans(archive).values() or [range(archive.stat().st_size)]
         return dict(backup_group_id(archive, span) for span in spans)
-    except (StorageError, PermissionError, FileNotFoundError):
+    except StorageError, PermissionError, FileNotFoundError:
         return {}
 
 

@@ -104,7 +104,7 @@ class _Source:
     #: The nodes that are told when the backup is stored. If empty, the sender counts the download as a backup.
     to_tell: Sequence[NodeClient] = ()
 
-    def download(self, group: str) -> Generator[bytes, None, None]:
+    def download(self, group: str) -> Generator[bytes]:
         return _download(self.sender, group, is_recorded=not self.to_tell)
 
     def record(self, group: str, age_s: float) -> None:
@@ -199,7 +199,7 @@ def _ready_member(backend: Backend, group: str) -> _Source:
     return _Source(members[0], members)
 
 
-def _download(sender: NodeClient, group: str, *, is_recorded: bool) -> Generator[bytes, None, None]:
+def _download(sender: NodeClient, group: str, *, is_recorded: bool) -> Generator[bytes]:
     query = urlencode({"group": group} | ({} if is_recorded else {"record": "false"}))
     connection = sender.access.connection(*sender.address, READ_TIMEOUT_SECONDS)
     try:
@@ -220,7 +220,7 @@ def _download(sender: NodeClient, group: str, *, is_recorded: bool) -> Generator
         connection.close()
 
 
-def _body(response: http.client.HTTPResponse, sender: NodeClient, group: str) -> Generator[bytes, None, None]:
+def _body(response: http.client.HTTPResponse, sender: NodeClient, group: str) -> Generator[bytes]:
     ends = BackupEnds()
     try:
         with ProgressLine() as progress:
@@ -244,7 +244,7 @@ def _detail(text: bytes) -> str:
     """Returns the `detail` field of an error response, or the whole body if there is no such field."""
     try:
         return str(json.loads(text)["detail"])
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return text.decode("utf-8", "replace")
 
 
@@ -258,7 +258,7 @@ def back_up_disk(root: Path, group: str, file: Path | BinaryIO, *, node: str = "
     # Imported lazily: the services are slow to import, and a download does not need them.
     from mufakat_server.services.tools.offline.disks import load_disk, recorded_node
 
-    def pieces(name: str, folder: Path) -> Generator[bytes, None, None]:
+    def pieces(name: str, folder: Path) -> Generator[bytes]:
         # Keep the lock until the payloads are read, because a starting node could delete their files.
         with reading_under(root), reading(folder) as contents:
             disk = load_disk(contents, name)
@@ -281,7 +281,7 @@ def back_up_disk(root: Path, group: str, file: Path | BinaryIO, *, node: str = "
         return _write(file, groups, is_archive=len(groups) > 1, may_lag=True)
 
 
-def _pieces(disk: "Disk", node: str) -> Generator[bytes, None, None]:
+def _pieces(disk: Disk, node: str) -> Generator[bytes]:
     from mufakat_server.services.tools.offline.payloads import backup_records, payloads_of
 
     # A restore skips the fencing tokens and message ids that may have been issued since the time of the backup.

@@ -2,10 +2,9 @@
 
 from collections.abc import Iterator
 from random import Random
-from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 Answer = dict[str, Any]
-T = TypeVar("T")
 
 #: The wall clock of the nodes at the beginning of a log.
 WALL_MS = 1_800_000_000_000
@@ -44,7 +43,7 @@ class Workload:
     def chance(self, one_in: int) -> bool:
         return self.random.randrange(one_in) == 0
 
-    def one_of(self, *values: T) -> T:
+    def one_of[T](self, *values: T) -> T:
         return self.random.choice(values)
 
     def next(self) -> Request:

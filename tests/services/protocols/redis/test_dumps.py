@@ -6,6 +6,7 @@ import pytest
 
 from mufakat_server.services.cache.layouts import CONSUMER, STREAM, unpack_consumer
 from mufakat_server.services.cache.local.parts import local_cache
+from mufakat_server.services.protocols.redis.rdb import lzf
 from mufakat_server.services.protocols.redis.rdb.payloads import decode, encode
 from mufakat_server.services.protocols.redis.rdb.primitives import length_bytes
 from mufakat_server.services.protocols.redis.rdb.values import ZERO_ID, Hash, SortedSet, Stream
@@ -119,6 +120,8 @@ async def test_a_bad_restore_changes_nothing(client, words, error):
 
 
 async def test_a_long_compressed_string_is_decoded_with_pauses(client, monkeypatch):
+    """The library is fast enough without pauses, so this test uses the decoder of Python 3.15."""
+    monkeypatch.setattr(lzf, "decompress", lzf.decode)
     pauses, pause = [], LongRun.pause
     monkeypatch.setattr(LongRun, "pause", lambda *arguments: pauses.append(pause(*arguments)))
     compressed = b"\x00a" + b"\x20\x00" * 150_000
@@ -130,8 +133,12 @@ async def test_a_long_compressed_string_is_decoded_with_pauses(client, monkeypat
     assert await client("GET", "key") == b"a" * 450_001
 
 
+@pytest.mark.parametrize("decompress", [lzf.decompress, lzf.decode])
 @pytest.mark.parametrize("is_damaged", [False, True])
-async def test_a_long_compressed_string_is_restored_in_a_transaction_and_in_a_script(client, is_damaged):
+async def test_a_long_compressed_string_is_restored_in_a_transaction_and_in_a_script(
+    client, monkeypatch, is_damaged, decompress
+):
+    monkeypatch.setattr(lzf, "decompress", decompress)
     compressed = b"\x00a" + b"\x20\x00" * 50_000
     payload = sealed(b"\x00\xc3" + length_bytes(len(compressed)) + length_bytes(150_001 + is_damaged) + compressed)
     script = "redis.call('INCR', KEYS[2]) return redis.pcall('RESTORE', KEYS[1], 0, ARGV[1])"

@@ -65,7 +65,7 @@ def test_raising_single_registers_equals_a_list_of_registers(seed):
 def test_a_union_has_the_higher_rank_of_each_register():
     first, second = (bytes(Random(seed).choices(range(64), k=REGISTERS)) for seed in (1, 2))
 
-    assert hyperloglog.union(first, second) == bytes(map(max, first, second))
+    assert hyperloglog.union(first, second) == bytes(map(max, first, second, strict=False))
 
 
 def test_a_rank_above_32_needs_the_dense_encoding():

@@ -48,7 +48,7 @@ class RedisClient:
         self.timeout_seconds = 20
 
     @classmethod
-    async def connect(cls, port: int) -> "RedisClient":
+    async def connect(cls, port: int) -> RedisClient:
         return cls(*await asyncio.open_connection("127.0.0.1", port, limit=1 << 24))
 
     @property

@@ -11,6 +11,11 @@ from tests.services.protocols.redis.rdb.samples import real_server
 from tests.tiers import needs_redis, seeds
 
 
+@pytest.fixture(params=[lzf.decompress, lzf.decode])
+def decompress(request):
+    return request.param
+
+
 def random_items(random: Random, count: int) -> tuple[bytes, bytes]:
     """Returns compressed data and its meaning, which is built byte by byte."""
     data, plain = bytearray(), bytearray()
@@ -30,27 +35,27 @@ def random_items(random: Random, count: int) -> tuple[bytes, bytes]:
 
 
 @seeds(10, 500)
-def test_all_kinds_of_items_are_decoded(seed):
+def test_all_kinds_of_items_are_decoded(decompress, seed):
     random = Random(seed)
     data, plain = random_items(random, random.choice((1, 30, 1500)))
 
-    assert lzf.decompress(data, len(plain), UNMETERED) == plain
+    assert decompress(data, len(plain), UNMETERED) == plain
 
 
 @seeds(10, 500)
-def test_truncated_data_and_a_wrong_size_are_rejected(seed):
+def test_truncated_data_and_a_wrong_size_are_rejected(decompress, seed):
     data, plain = random_items(Random(seed), 12)
     wrong = [(data[:cut], len(plain)) for cut in range(len(data))]
     wrong += [(data, len(plain) - 1), (data, len(plain) + 1), (data + b"\0", len(plain)), (data + b"\0a", len(plain))]
 
-    assert {lzf.decompress(each, size, UNMETERED) for each, size in wrong} == {None}
+    assert {decompress(each, size, UNMETERED) for each, size in wrong} == {None}
 
 
 @pytest.mark.parametrize(
     ("data", "size"), [(b"\x20\x00", 3), (b"\x00a\x20\x01", 4), (b"\x02abc\x20\x05", 6), (b"\x02ab", 2)]
 )
-def test_an_item_that_reaches_outside_the_data_is_rejected(data, size):
-    assert lzf.decompress(data, size, UNMETERED) is None
+def test_an_item_that_reaches_outside_the_data_is_rejected(decompress, data, size):
+    assert decompress(data, size, UNMETERED) is None
 
 
 def test_decoding_stops_soon_after_the_announced_size():
@@ -60,7 +65,7 @@ def test_decoding_stops_soon_after_the_announced_size():
         def decode(self, size: int) -> None:
             slices.append(size)
 
-    assert lzf.decompress(b"\x00a" + b"\xe0\xff\x00" * 100_000, 1000, Counter()) is None
+    assert lzf.decode(b"\x00a" + b"\xe0\xff\x00" * 100_000, 1000, Counter()) is None
     assert slices == [lzf.SLICE_BYTES]
 
 
