@@ -1,8 +1,14 @@
 module redis-clients
 
-go 1.24
+go 1.27
 
 require (
-	github.com/go-redsync/redsync/v4 v4.18.1
-	github.com/redis/go-redis/v9 v9.24.0
+	github.com/go-redsync/redsync/v4 v4.18.2
+	github.com/redis/go-redis/v9 v9.24.1
+)
+
+require (
+	github.com/cespare/xxhash/v2 v2.3.0 // indirect
+	go.uber.org/atomic v1.12.0 // indirect
+	golang.org/x/sys v0.51.0 // indirect
 )

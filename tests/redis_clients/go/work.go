@@ -66,9 +66,7 @@ func main() {
 	began, w := time.Now(), &work{Lines: map[string]int{}}
 	var workers sync.WaitGroup
 	for worker := range 3 {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			client := redis.NewFailoverClient(&redis.FailoverOptions{MasterName: name, SentinelAddrs: addresses})
 			locks := redsync.New(goredis.NewPool(client))
 			for number := 0; ; number++ {
@@ -80,7 +78,7 @@ func main() {
 					time.Sleep(50 * time.Millisecond)
 				}
 			}
-		}()
+		})
 	}
 	w.waitFor(rounds)
 	fmt.Println("working")

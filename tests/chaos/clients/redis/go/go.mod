@@ -1,5 +1,5 @@
 module counters
 
-go 1.24
+go 1.27
 
-require github.com/redis/go-redis/v9 v9.24.0
+require github.com/redis/go-redis/v9 v9.24.1

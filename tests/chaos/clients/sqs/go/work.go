@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 )
@@ -50,7 +49,7 @@ func receive(worker, _ int) error {
 	for index, message := range answer.Messages {
 		received = append(received, *message.MessageId+"="+*message.Body)
 		entries = append(entries, types.DeleteMessageBatchRequestEntry{
-			Id: aws.String(strconv.Itoa(index)), ReceiptHandle: message.ReceiptHandle,
+			Id: new(strconv.Itoa(index)), ReceiptHandle: message.ReceiptHandle,
 		})
 	}
 	fmt.Println("ok", worker, strings.Join(received, " "))

@@ -92,11 +92,9 @@ func main() {
 	var isOver atomic.Bool
 	var producers sync.WaitGroup
 	for kind := range kinds {
-		producers.Add(1)
-		go func() {
-			defer producers.Done()
+		producers.Go(func() {
 			produce(client, kind, &isOver)
-		}()
+		})
 	}
 
 	for kind := range kinds {
