@@ -49,10 +49,10 @@ public class Work {
             try {
                 try {
                     round(client, worker + ":" + number, number, lockMs);
-                } catch (JedisException error) {
+                } catch (JedisException _) {
                     Thread.sleep(50);
                 }
-            } catch (InterruptedException error) {
+            } catch (InterruptedException _) {
                 return;
             }
         }
@@ -65,7 +65,7 @@ public class Work {
         }
     }
 
-    public static void main(String[] given) throws Exception {
+    static void main(String[] given) throws Exception {
         int rounds = Integer.parseInt(given[1]);
         int lockMs = Integer.parseInt(given[2]);
         var sentinels = Arrays.stream(given).skip(3).map(HostAndPort::from).collect(Collectors.toSet());
@@ -76,7 +76,7 @@ public class Work {
         }
         workers.forEach(Thread::start);
         waitFor(rounds);
-        System.out.println("working");
+        IO.println("working");
         System.in.read();
         waitFor(rounds);
         isOver = true;
@@ -86,7 +86,7 @@ public class Work {
         String allLines = lines.entrySet().stream()
             .map(line -> "\"" + line.getKey() + "\": " + line.getValue()).collect(Collectors.joining(", "));
         String allHeld = held.stream().map(Arrays::toString).collect(Collectors.joining(", "));
-        System.out.println("{\"lines\": {" + allLines + "}, \"held\": [" + allHeld + "]}");
+        IO.println("{\"lines\": {" + allLines + "}, \"held\": [" + allHeld + "]}");
         System.exit(0);
     }
 }

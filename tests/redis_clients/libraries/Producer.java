@@ -21,7 +21,7 @@ class Producer {
         ports = List.of(given).subList(2, 5);
         followers = ports.subList(1, 3);
         // The threads of the libraries would keep a failed program running.
-        Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
+        Thread.setDefaultUncaughtExceptionHandler((_, error) -> {
             error.printStackTrace();
             Runtime.getRuntime().halt(1);
         });
@@ -33,7 +33,7 @@ class Producer {
         String before = waitForArrival(arrived);
         // The workers are busy with these numbers during the kill.
         sendMore(send, rounds);
-        System.out.println("working");
+        IO.println("working");
         while (System.in.available() == 0) {
             sendMore(send, 1);
         }

@@ -45,8 +45,8 @@ public class Work {
         }
     }
 
-    public static void main(String[] given) throws Exception {
-        Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
+    static void main(String[] given) throws Exception {
+        Thread.setDefaultUncaughtExceptionHandler((_, error) -> {
             error.printStackTrace();
             System.exit(1);
         });
@@ -56,7 +56,7 @@ public class Work {
         Arrays.stream(given).skip(2).forEach(address -> workers.add(new Thread(() -> work(address, limit))));
         workers.forEach(Thread::start);
         waitFor(rounds);
-        System.out.println("working");
+        IO.println("working");
         System.in.read();
         waitFor(rounds);
         isOver = true;
@@ -65,7 +65,7 @@ public class Work {
         }
         String all = allowed.entrySet().stream()
             .map(each -> "\"" + each.getKey() + "\": " + each.getValue()).collect(Collectors.joining(", "));
-        System.out.println("{\"allowed\": {" + all + "}}");
+        IO.println("{\"allowed\": {" + all + "}}");
         System.exit(0);
     }
 }

@@ -3,6 +3,9 @@
   <groupId>redis-clients</groupId>
   <artifactId>limits</artifactId>
   <version>1</version>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>com.bucket4j</groupId>
@@ -15,4 +18,12 @@
       <version>7.9.0.RELEASE</version>
     </dependency>
   </dependencies>
+  <build>
+    <plugins>
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.11.0</version>
+      </plugin>
+    </plugins>
+  </build>
 </project>

@@ -24,15 +24,15 @@ public class Work {
     static void work(ToLongFunction<String> increment, String name, int worker) {
         while (true) {
             try {
-                System.out.println("ok " + worker + " " + increment.applyAsLong(name + ":" + worker));
+                IO.println("ok " + worker + " " + increment.applyAsLong(name + ":" + worker));
             } catch (RuntimeException error) {
-                System.out.println("error " + worker + " " + error);
+                IO.println("error " + worker + " " + error);
             }
             java.util.concurrent.locks.LockSupport.parkNanos(10_000_000);
         }
     }
 
-    public static void main(String[] given) {
+    static void main(String[] given) {
         var increment = incrementer(given[0], List.of(given).subList(1, given.length), System.getenv("TOKEN"));
         for (int worker : List.of(0, 1, 2)) {
             new Thread(() -> work(increment, given[0], worker)).start();

@@ -15,7 +15,7 @@ public class Work {
     static void send(String queue, int worker, int number) {
         String body = worker + ":" + number;
         sqs.sendMessage(asked -> asked.queueUrl(queue).messageBody(body));
-        System.out.println("ok " + worker + " " + body);
+        IO.println("ok " + worker + " " + body);
     }
 
     static void receive(String queue, int worker) {
@@ -28,10 +28,10 @@ public class Work {
             var entry = DeleteMessageBatchRequestEntry.builder().id(String.valueOf(entries.size()));
             entries.add(entry.receiptHandle(message.receiptHandle()).build());
         }
-        System.out.println(line);
+        IO.println(line);
         if (!entries.isEmpty()) {
             sqs.deleteMessageBatch(asked -> asked.queueUrl(queue).entries(entries));
-            System.out.println("ok " + worker);
+            IO.println("ok " + worker);
         }
     }
 
@@ -44,13 +44,13 @@ public class Work {
                     send(queue, worker, number);
                 }
             } catch (SdkException error) {
-                System.out.println("error " + worker + " " + error);
+                IO.println("error " + worker + " " + error);
             }
             LockSupport.parkNanos(Duration.ofMillis(80).toNanos());
         }
     }
 
-    public static void main(String[] given) {
+    static void main(String[] given) {
         for (int worker : new int[] {0, 1, 2}) {
             new Thread(() -> work(given[0], worker)).start();
         }

@@ -33,7 +33,7 @@ public class Work {
         lock.lock();
         try {
             var numbers = readLocked(client);
-            numbers.computeIfAbsent(feature, name -> new ArrayList<>()).add(number);
+            numbers.computeIfAbsent(feature, _ -> new ArrayList<>()).add(number);
             client.getBucket("locked").set(numbers);
         } finally {
             lock.unlock();
@@ -52,7 +52,7 @@ public class Work {
         }
     }
 
-    public static void main(String[] given) throws Exception {
+    static void main(String[] given) throws Exception {
         var producer = new Producer(given);
         var client = connect(producer.master, producer.master.isEmpty() ? producer.followers : producer.ports);
         var workers = producer.followers.stream().map(port -> connect("", List.of(port))).toList();
@@ -62,7 +62,7 @@ public class Work {
         for (var worker : workers) {
             var heard = new ConcurrentLinkedQueue<Integer>();
             arrived.put("topic" + workers.indexOf(worker), heard);
-            worker.getTopic("topic").addListener(Integer.class, (channel, number) -> heard.add(number));
+            worker.getTopic("topic").addListener(Integer.class, (_, number) -> heard.add(number));
             new Thread(() -> consume(worker, taken)).start();
         }
         producer.produce(number -> {

@@ -69,11 +69,11 @@ public class Work {
         return new LettuceConnectionFactory("127.0.0.1", Integer.parseInt(port));
     }
 
-    public static void main(String[] given) throws Exception {
+    static void main(String[] given) throws Exception {
         var producer = new Producer(given);
         var sentinels = producer.ports.stream().map(port -> "127.0.0.1:" + port).collect(Collectors.toSet());
         var writer = Application.start(producer.master.isEmpty()
-            ? connect(producer.followers.get(0))
+            ? connect(producer.followers.getFirst())
             : new LettuceConnectionFactory(new RedisSentinelConfiguration(producer.master, sentinels)));
         var readers = producer.followers.stream().map(port -> Application.start(connect(port))).toList();
         var arrived = new HashMap<String, Collection<?>>(Map.of(
