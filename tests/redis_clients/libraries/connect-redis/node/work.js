@@ -1,10 +1,10 @@
 // Logs users in at two Express servers. See test_node_and_go_libraries.py for the arguments and the output.
-const { once } = require("node:events");
-const { setTimeout: sleep } = require("node:timers/promises");
-const { RedisStore } = require("connect-redis");
-const express = require("express");
-const session = require("express-session");
-const { createClient, createSentinel } = require("redis");
+import { once } from "node:events";
+import { setTimeout as sleep } from "node:timers/promises";
+import { RedisStore } from "connect-redis";
+import express from "express";
+import session from "express-session";
+import { createClient, createSentinel } from "redis";
 
 const [rounds, name, ...ports] = process.argv.slice(2);
 const nodes = ports.map((port) => ({ host: "127.0.0.1", port: Number(port) }));
@@ -32,35 +32,31 @@ async function start(index) {
   return `http://127.0.0.1:${server.address().port}`;
 }
 
-async function main() {
-  const servers = [await start(0), await start(1)];
-  const userAt = async (server, cookie) => (await fetch(`${server}/user`, { headers: { cookie } })).text();
-  let isOver = false;
-  const browsers = servers.map(async (server, index) => {
-    for (let number = 0; !isOver; number++) {
-      const user = `user${index}:${number}`;
-      const response = await fetch(`${server}/login/${user}`, { method: "POST" });
-      const message = await response.text();
-      if (response.ok) {
-        cookies[user] = [servers[1 - index], response.headers.get("set-cookie").split(";")[0]];
-        told.acknowledged.push(user);
-      } else report({ message });
-      await sleep(10);
-    }
-  });
+const servers = [await start(0), await start(1)];
+const userAt = async (server, cookie) => (await fetch(`${server}/user`, { headers: { cookie } })).text();
+let isOver = false;
+const browsers = servers.map(async (server, index) => {
+  for (let number = 0; !isOver; number++) {
+    const user = `user${index}:${number}`;
+    const response = await fetch(`${server}/login/${user}`, { method: "POST" });
+    const message = await response.text();
+    if (response.ok) {
+      cookies[user] = [servers[1 - index], response.headers.get("set-cookie").split(";")[0]];
+      told.acknowledged.push(user);
+    } else report({ message });
+    await sleep(10);
+  }
+});
 
-  await until(() => told.acknowledged.length >= rounds);
-  told.before = await userAt(...cookies["user0:0"]);
-  console.log("working");
-  await once(process.stdin, "data");
-  const wanted = told.acknowledged.length + Number(rounds);
-  await until(() => told.acknowledged.length >= wanted);
-  isOver = true;
-  await Promise.all(browsers);
-  // Each user visits the server that did not create the session.
-  for (const user of told.acknowledged) told.done.push(await userAt(...cookies[user]));
-  console.log(JSON.stringify(told));
-  process.exit();
-}
-
-main();
+await until(() => told.acknowledged.length >= rounds);
+told.before = await userAt(...cookies["user0:0"]);
+console.log("working");
+await once(process.stdin, "data");
+const wanted = told.acknowledged.length + Number(rounds);
+await until(() => told.acknowledged.length >= wanted);
+isOver = true;
+await Promise.all(browsers);
+// Each user visits the server that did not create the session.
+for (const user of told.acknowledged) told.done.push(await userAt(...cookies[user]));
+console.log(JSON.stringify(told));
+process.exit();
