@@ -1,5 +1,6 @@
 """Tests how the command line sets and reports delivery limits."""
 
+import asyncio
 import json
 from types import SimpleNamespace
 from typing import get_args
@@ -12,6 +13,7 @@ from mufakat_cli.findings import LIMITED_SECONDS, findings_of
 from mufakat_cli.output import console
 from mufakat_cli.queue import worker
 from mufakat_cli.queue.limits import in_words, rate_of, rate_text
+from mufakat_cli.queue.sets import find_held_back
 from mufakat_server.services.queue.delivery.views import LimitName
 from tests.library.scripted import scripted
 
@@ -143,7 +145,13 @@ def test_idle_worker_waits_for_a_rate(queue, key, exits, monkeypatch, source):
 
 
 @pytest.mark.long
-def test_idle_worker_waits_for_the_rate_of_a_group_but_not_for_a_paused_one(queue):
+@pytest.mark.parametrize("delay_s", [0, 0.4], ids=["prompt", "the rate opens before the statistics are read"])
+def test_idle_worker_waits_for_the_rate_of_a_group_but_not_for_a_paused_one(queue, monkeypatch, delay_s):
+    async def find_late(*arguments):
+        await asyncio.sleep(delay_s)
+        return await find_held_back(*arguments)
+
+    monkeypatch.setattr("mufakat_cli.queue.worker.find_held_back", find_late)
     queue("pause Q --group a")
     queue("set Q group_per_second=3")
     for group in "abb":

@@ -169,9 +169,13 @@ class Worker:
                 continue
             # A limited queue looks empty to a consumer.
             limited = await find_held_back(client, self._source)
-            if limited is None or is_stopped(limited):
-                self._stopped = limited
+            if limited is None:
                 return None
+            if is_stopped(limited):
+                # The rate of another message group may have opened since the last attempt.
+                if (message := await self._take(queue, 0)) is None:
+                    self._stopped = limited
+                return message
             self._limited_wait_s = min(max(2 * self._limited_wait_s, TAKE_SECONDS_MIN), TAKE_SECONDS)
 
     def _idle_left_s(self) -> float:
