@@ -6,7 +6,6 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat._sweeps import POLLING
 from mufakat_cli.queue import admin
 from mufakat_server.services.queue.moves import runner
 from mufakat_server.services.queue.sweeps import steps
@@ -36,18 +35,6 @@ async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
     await cluster.kill_leader("queue")
 
     assert (await purging, (await queue.stats())["ready"]) == (200, 0)
-
-
-@pytest.mark.long
-@simulated
-async def test_purge_of_a_few_steps_returns_soon_after_its_end(cluster, mk, monkeypatch):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
-    queue, clock = mk.queue("jobs"), asyncio.get_running_loop().time
-    await queue.send_many(range(2))
-    began_s = clock()
-
-    assert await queue.purge() == 2
-    assert clock() - began_s < POLLING.longest
 
 
 @pytest.mark.long

@@ -2,19 +2,16 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
-from itertools import count
 from typing import Any
 
 from ._client_base import ClientBase
 from ._connection.unsupported import ask_if_supported
-from .backoff import Backoff
 from .errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 
 #: Called with the number of processed messages and the number of messages at the start.
 Progress = Callable[[int, int], object]
 
-#: The waits between the requests for the progress. A small queue is done within the first ones.
-POLLING = Backoff(first=0.005, factor=1.5, longest=0.2, jitter=0)
+POLL_SECONDS = 0.2
 
 
 async def sweep(
@@ -47,13 +44,12 @@ async def sweep(
 
 
 async def _wait_end(client: ClientBase, query: Mapping[str, Any], progress: Progress | None) -> dict[str, Any]:
-    polls = count(1)
     while rows := (await client.calls.ask("queue.sweeps", query, changes=False))["sweeps"]:
         row: dict[str, Any] = rows[0]
         if progress is not None:
             progress(row["done"], row["count"])
         if row["state"] != "running":
             return row
-        await asyncio.sleep(POLLING.delay(next(polls)))
+        await asyncio.sleep(POLL_SECONDS)
     detail = "The operation has ended, but its result is no longer stored. Check the state of the queue."
     raise OutcomeUnknown(detail, reason="outcome_unknown")
