@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import pty
 import re
 import sys
 from asyncio.subprocess import PIPE, STDOUT, Process
@@ -31,13 +32,13 @@ JOBS = Path(__file__).parents[2] / "clients/python/examples/jobs/jobs.py"
 #: The node address that the docs use.
 ADDRESS = "http://localhost:8001"
 
-#: Makes the Python console print only the output of the examples.
-QUIET = """
-import sys
-sys.ps1 = sys.ps2 = ""
-sys.displayhook = lambda value: None
-print("quiet")
+#: Separates the output of the examples from the console's prompts and echoes.
+REDIRECT = """
+import functools, sys
+print = functools.partial(print, file=open({pipe}, "w"), flush=True)
 """
+#: The console sends this to its terminal before it reads each input.
+PASTING_ENABLED = b"\x1b[?2004h"
 
 
 @asynccontextmanager
@@ -101,14 +102,39 @@ async def test_shop_example_exits_silently_on_ctrl_c(node, other, tmp_path, monk
 
 @pytest.mark.parametrize("examples", [EXAMPLES, RECIPES], ids=["clients/python-library.md", "guides/recipes.md"])
 async def test_examples_can_be_pasted_into_the_asyncio_console(node, examples):
-    async with python(node, "-m", "asyncio") as process:
-        process.stdin.write(QUIET.encode())
-        while not (await line_of(process)).endswith("quiet"):
-            pass
-
-        for example in (*examples, 'print("end")  # -> end'):
-            process.stdin.write(f"{example}\n".replace(ADDRESS, node).encode())
-            await check_output(process, example)
+    """The console takes several lines only from a terminal, which marks the pasted text."""
+    (terminal, device), (output, pipe) = pty.openpty(), os.pipe()
+    environ = {**os.environ, "TERM": "xterm", "PYTHON_HISTORY": os.devnull}
+    command = [sys.executable, "-m", "asyncio"]
+    console = await asyncio.create_subprocess_exec(
+        *command, stdin=device, stdout=device, stderr=device, pass_fds=[pipe], env=environ
+    )
+    shown, printed = bytearray(), bytearray()
+    loop = asyncio.get_running_loop()
+    for source, received in ((terminal, shown), (output, printed)):
+        loop.add_reader(source, lambda source=source, received=received: received.extend(os.read(source, 65_536)))
+    programs = (REDIRECT.format(pipe=pipe), *examples)
+    try:
+        for count, program in enumerate(programs, 1):
+            await eventually(lambda count=count: shown.count(PASTING_ENABLED) >= count)
+            text = program.strip().replace(ADDRESS, node)
+            await asyncio.to_thread(os.write, terminal, f"\x1b[200~{text}\n\x1b[201~".encode())
+            # The console would take an earlier Enter as a part of the pasted text.
+            await eventually(lambda: b"... " in shown.rpartition(PASTING_ENABLED)[2])
+            os.write(terminal, b"\r")
+            expected = re.findall(r"# -> (.+)$", "".join(programs[:count]), re.MULTILINE)
+            await eventually(lambda expected=expected: printed.count(b"\n") >= len(expected))
+            assert [line.strip() for line in printed.decode().splitlines()] == expected
+        await eventually(lambda: shown.count(PASTING_ENABLED) > len(programs))
+        assert b"Traceback" not in shown
+    finally:
+        console.kill()
+        await console.wait()
+        for each in (terminal, device, output, pipe):
+            loop.remove_reader(each)
+            os.close(each)
+        # pytest shows this output if the test fails.
+        print(shown[-3_000:])
 
 
 def test_docs_explain_how_to_handle_each_error():

@@ -9,6 +9,7 @@ import json
 import re
 import subprocess
 import sys
+from annotationlib import Format
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -64,8 +65,8 @@ VALUES = {"payload": "{payload}", "payloads": "[{payload}]", "name": '"name"', "
 def statements_of(kind: type) -> Iterator[tuple[str, str]]:
     """Yields the name of each method that sends or receives, and a statement that calls it on `queue`."""
     for name, method in inspect.getmembers(kind, inspect.isfunction):
-        signature = inspect.signature(method)
-        result = signature.return_annotation
+        signature = inspect.signature(method, annotation_format=Format.STRING)
+        result = str(signature.return_annotation)
         if "function" in signature.parameters:
             yield name, f"queue.{name}({{function}})"
             yield name, f"queue.{name}(concurrency=2)({{function}})"

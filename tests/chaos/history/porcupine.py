@@ -38,7 +38,7 @@ def build(folder: Path) -> Path:
     """Returns the path of the program. Raises NoChecker."""
     if not shutil.which("go"):
         raise NoChecker(
-            "Porcupine needs Go 1.23 or newer, but `go` is not installed. See https://go.dev/doc/install."
+            "Porcupine needs Go 1.27 or newer, but `go` is not installed. See https://go.dev/doc/install."
         )
     program = folder.resolve() / "checker"
     if subprocess.run(["go", "build", "-buildvcs=false", "-o", program, "."], cwd=SOURCE).returncode:

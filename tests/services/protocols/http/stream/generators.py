@@ -25,7 +25,7 @@ LEFT_OUT = ("admin.change_members",)
 ASKED = tuple(each for each in OPERATIONS if each.name not in LEFT_OUT)
 UNKNOWN = ("", "$", "$credits", "lock", "lock.aquire", "lock.acquire ", "queue.\u00e9", "x" * 5_000)
 
-#: Nesting depths: `TOO_DEEP` exceeds the limit of every JSON parser, and `DEEP` is well within all limits.
+#: Nesting depths: `TOO_DEEP` exceeds the limit of a value, and `DEEP` is well within all limits.
 TOO_DEEP, DEEP = 100_000, 100
 
 VALUES: tuple[Any, ...] = (
@@ -127,8 +127,10 @@ def no_list(random: Random, frame: list[Any]) -> bytes:
 
 def too_deep(random: Random, frame: list[Any]) -> bytes:
     opening, closing = random.choice(((b"[", b"]"), (b'{"a":', b"}")))
-    inside = opening * TOO_DEEP + random.choice((b"", b"0" + closing * TOO_DEEP))
-    return random.choice((inside, b'[[1,"queue.enq",{"value":%b}]]' % inside))
+    unclosed = opening * TOO_DEEP
+    return random.choice(
+        (unclosed, unclosed + b"0" + closing * TOO_DEEP, b'[[1,"queue.enq",{"value":%b}]]' % unclosed)
+    )
 
 
 def twice(random: Random, frame: list[Any]) -> bytes:
@@ -148,6 +150,9 @@ MALFORMED: tuple[Callable[[Random, list[Any]], bytes], ...] = (cut, misshapen, n
 
 def doubtful(random: Random, frame: list[Any]) -> bytes:
     """Returns a frame that may or may not be valid: it has one random byte, or a very deeply nested value."""
+    if random.random() < 0.05:
+        # The size of the stack decides whether the node rejects the whole frame or only this request.
+        return b'[[%d,"queue.enq",{"value":%b}]]' % (ID_MAX, b"[" * TOO_DEEP + b"]" * TOO_DEEP)
     if random.random() < 0.2:
         return text_of([*frame, [ID_MAX, "cache.put", {"key": "A", "val": nested(random.randrange(DEEP, 900))}]])
     text = bytearray(text_of(frame))
