@@ -29,10 +29,10 @@ INSTALL_OURS := $(INSTALL) --no-index --no-deps --no-build-isolation --editable 
 NOT_INSTALLED = { echo "The installation failed. The lock files cover Python 3.14 and 3.15, and $(VENV) has" \
 	"$$($(BIN)/python --version). To change that, run 'make clean', and repeat with PYTHON=/path/to/python."; exit 1; }
 
-# The locked wheels for an image build without access to PyPI, for both supported versions of Python. Once they
+# The locked wheels for an image build without access to PyPI. pip selects them by the Python that runs it. Once they
 # exist, they are updated when the lock file changes.
 WHEELS := docker/wheels/pip.conf
-DOWNLOAD := $(BIN)/python -m pip download --quiet --disable-pip-version-check --dest docker/wheels --python-version
+DOWNLOAD := $(BIN)/python -m pip download --quiet --disable-pip-version-check --dest docker/wheels
 
 # The lock files cover every platform and every supported Python. Versions that still fit are not upgraded.
 COMPILE := $(BIN)/uv pip compile --quiet --no-config --universal --python-version 3.14 --fork-strategy fewest \
@@ -251,9 +251,9 @@ $(BENCH): $(LOCKS)/bench.txt $(DEV)
 	@touch $@
 
 $(WHEELS): $(LOCKS)/run.txt | $(BIN)/python
+	@$(BIN)/python --version | grep -qF " $$(cat .python-version)." || \
+		{ echo "The image has Python $$(cat .python-version), so its packages need a $(VENV) with that version."; exit 1; }
 	@echo "Fetching the packages for the image."
 	@rm -f docker/wheels/*.whl $@
-	@for version in 3.14 3.15; do \
-		$(DOWNLOAD) $$version --only-binary :all: --require-hashes --requirement $(LOCKS)/run.txt || $(NOT_INSTALLED); \
-	done
+	@$(DOWNLOAD) --only-binary :all: --require-hashes --requirement $(LOCKS)/run.txt || $(NOT_INSTALLED)
 	@printf '[global]\nno-index = true\nfind-links = /src/docker/wheels\n' > $@
