@@ -14,7 +14,7 @@ from release.repository import Plan
 
 BASE_VARIABLE = "MUFAKAT_BASE_IMAGE"
 BASE_DEFAULT = "python:3.14-slim"
-#: The image that `make base-image` builds from Debian's packages.
+#: The image that `make base-image` builds.
 BASE_LOCAL = "mufakat-base:local"
 #: The target of make that downloads the dependencies for a build without access to PyPI.
 WHEELS = "docker/wheels/pip.conf"

@@ -127,7 +127,7 @@ LOCKED = re.compile(
 OURS = re.compile(r"--no-index --no-deps --no-build-isolation (--editable clients/python --editable \.|/src)")
 HARMLESS_FLAGS = (
     "--quiet --disable-pip-version-check ",
-    "--dest docker/wheels --python-version $$version ",
+    "--dest docker/wheels ",
     " --no-compile",
 )
 
