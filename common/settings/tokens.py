@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import AnyStr
 
 from .parsers import parse_list
 
@@ -99,7 +98,7 @@ class Tokens:
         return current is not None and (current.role, current.prefixes) == (token.role, token.prefixes)
 
 
-def narrowed[AnyStr: (bytes, str)](prefixes: tuple[AnyStr, ...], wanted: AnyStr) -> tuple[AnyStr, ...]:
+def narrowed[Text: (bytes, str)](prefixes: tuple[Text, ...], wanted: Text) -> tuple[Text, ...]:
     """Restricts `prefixes` to names that begin with `wanted`: ("a:", "b:") and "a:x" give ("a:x",)."""
     if wanted.startswith(prefixes):
         return (wanted,)
