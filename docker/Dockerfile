@@ -20,12 +20,13 @@ COPY docker/wheels /src/docker/wheels/
 COPY release/requirements/run.txt /src/release/requirements/
 RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirement /src/release/requirements/run.txt
 
-# A node needs neither the build tools nor the 17 MB of generated sources in the wheel of lupa.
+# A node needs no build tools, none of the C and Cython sources in the wheels, and of lupa's runtimes only Lua 5.1.
 COPY . /src/
 RUN /opt/mufakat/bin/pip install --no-index --no-deps --no-build-isolation /src \
     && /opt/mufakat/bin/pip uninstall --quiet --yes \
         editables hatchling packaging pathspec pluggy tomlkit trove-classifiers pip \
-    && find /opt/mufakat -type f \( -name '*.c' -o -name '*.pyx' \) -delete
+    && find /opt/mufakat -type f \( -name '*.[ch]' -o -name '*.pyx' -o -name '*.px[di]' \
+        -o -path '*/lupa/lua*.so' ! -name 'lua51.*' \) -delete
 
 
 FROM ${MUFAKAT_BASE_IMAGE}
