@@ -338,7 +338,6 @@ async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch, loop_err
 
 
 async def test_client_retries_after_a_response_that_is_no_json():
-    """msgspec 0.19 reports this with an exception that is no `ValueError`."""
     responses = iter([web.Response(status=502, text="<h1>Bad Gateway</h1>"), closing_response({"msg_id": "1"})])
 
     async def push(_: web.Request) -> web.Response:
