@@ -37,7 +37,9 @@ def with_dependencies(name: str, *, resolution: str) -> list[Command]:
     extras = "certs,celery,dogpile,opentelemetry,reload,taskiq"
     # The tests of the middleware need these. Each version of OpenTelemetry's SDK needs the same version of its API.
     sdks = "opentelemetry-sdk>=1.27 sentry-sdk>=2.20"
-    wanted = f"-r pyproject.toml -r clients/python/pyproject.toml --extra {extras} {sdks}"
+    # The tests of a worker's shutdown run it under these.
+    hosts = "fastapi>=0.120 gevent>=25.9 uvicorn>=0.38"
+    wanted = f"-r pyproject.toml -r clients/python/pyproject.toml --extra {extras} {sdks} {hosts}"
     return [
         make(f"VENV={venv} {venv}/.installed-test"),
         module(f"uv pip install --python {venv} --upgrade --only-binary :all: --resolution {resolution} {wanted}"),

@@ -5,6 +5,7 @@ A job is `{"name": ..., "does": ...}`. It appends `start NAME` and, if it succee
 
 import asyncio
 import json
+import logging
 import os
 import sys
 import time
@@ -115,6 +116,8 @@ elif KIND == "celery":
 elif KIND == "taskiq":
     from mufakat.taskiq import MufakatBroker
 
+    # taskiq sets up no logging in a child of Python's fork server.
+    logging.basicConfig(level=logging.INFO)
     broker = MufakatBroker(NODE, queue_name=QUEUE, visibility=VISIBILITY, prefetch=CONCURRENCY)
     for name in OPTIONS["tasks"]:
 

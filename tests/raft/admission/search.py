@@ -9,7 +9,7 @@ may instead occur after any step. States that differ only in their timers and me
 import pickle
 from dataclasses import replace
 from itertools import product
-from multiprocessing import Pool
+from multiprocessing import get_context
 
 from tests.raft.admission.model import Broken, Model
 
@@ -135,7 +135,7 @@ def _search(case):
 if __name__ == "__main__":
     # A group that only a backup creates has no founders.
     cases = [case for case in product(SCOPES, BOOTSTRAPS, ORIGINS) if case[1:] != ("backup", "power loss")]
-    with Pool() as pool:
+    with get_context("fork").Pool() as pool:
         counts = pool.map(_search, cases, chunksize=1)
     print(f"{len(counts)} searches, {sum(counts)} orders, {counts.count(0)} broken")
     raise SystemExit(0 in counts)
