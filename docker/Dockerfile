@@ -20,7 +20,7 @@ COPY docker/wheels /src/docker/wheels/
 COPY release/requirements/run.txt /src/release/requirements/
 RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirement /src/release/requirements/run.txt
 
-# A node needs no build tools, none of the C and Cython sources in the wheels, and of lupa's runtimes only Lua 5.1.
+# A node needs neither the build tools nor the C and Cython sources in the wheels. It uses only lupa's Lua 5.1.
 COPY . /src/
 RUN /opt/mufakat/bin/pip install --no-index --no-deps --no-build-isolation /src \
     && /opt/mufakat/bin/pip uninstall --quiet --yes \

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a base image for docker/Dockerfile for hosts that cannot pull python:3.14-slim:
+# Builds a base image for docker/Dockerfile, for hosts that cannot pull python:3.14-slim:
 #
 #     docker/base-image.sh [NAME]          (`make base-image`)
 #

@@ -52,7 +52,7 @@ from .transport.stream import SILENCE_MS
 PEER_SHUTDOWN_TIMEOUT_S = 0.1
 
 
-class Host(Generic[StateMachineT]):  # noqa: UP046
+class Host(Generic[StateMachineT]):  # noqa: UP046  # the type variable is covariant
     """Runs one replica of each group. Create the host inside a running event loop, and use it only once.
 
     Args:

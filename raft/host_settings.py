@@ -48,7 +48,7 @@ NO_LEASES = ReadLeases(0, 0, 0)
 
 
 @dataclass(frozen=True, slots=True)
-class GroupSettings(Generic[StateMachineT]):  # noqa: UP046
+class GroupSettings(Generic[StateMachineT]):  # noqa: UP046  # the type variable is covariant
     """One Raft group of the application. `Host.open` calls the first three functions in this order."""
 
     #: Returns an empty state machine. The replica fills the machine from the stored data after its start.

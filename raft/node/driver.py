@@ -44,7 +44,7 @@ from ..state_machine import StateMachineT
 TURN_WORK_MAX = 1_000
 
 
-class Driver(ABC, Generic[StateMachineT]):  # noqa: UP046
+class Driver(ABC, Generic[StateMachineT]):  # noqa: UP046  # the type variable is covariant
     """Connects the Raft core with the state machine and with the proposals and reads of this node's clients.
 
     `random` picks the initial ids of forwarded batches and ReadIndex requests. The core has its own generator.

@@ -227,11 +227,7 @@ class Payloads:
         self._delete([file for file in files if not file.kept_bytes])
         while self._unreadable and not self.damaged:
             self._remove(self._unreadable.pop())
-        spared = {
-            place[0]
-            for place in map(self.find, self.damaged, self.damaged.values(), strict=False)
-            if place is not None
-        }
+        spared = {place[0] for each in self.damaged.items() if (place := self.find(*each)) is not None}
         spared |= self._stuck
         chosen = _to_compact([file for file in files if file.kept_bytes and file not in spared], self.file_bytes_max)
         self._move([each for file in chosen for each in file.listed_kept()])

@@ -66,7 +66,7 @@ def statements_of(kind: type) -> Iterator[tuple[str, str]]:
     """Yields the name of each method that sends or receives, and a statement that calls it on `queue`."""
     for name, method in inspect.getmembers(kind, inspect.isfunction):
         signature = inspect.signature(method, annotation_format=Format.STRING)
-        result = str(signature.return_annotation)
+        result = signature.return_annotation
         if "function" in signature.parameters:
             yield name, f"queue.{name}({{function}})"
             yield name, f"queue.{name}(concurrency=2)({{function}})"

@@ -60,7 +60,7 @@ def test_dict_that_only_resembles_bytes_stays_a_dict(value):
 
 
 @dataclass
-class Box(Generic[Item]):  # noqa: UP046
+class Box(Generic[Item]):  # noqa: UP046  # users' classes may have this older form
     item: Item
 
 
@@ -214,13 +214,13 @@ class Refund:
 
 
 @pydantic.dataclasses.dataclass
-class Positive(Generic[Item]):  # noqa: UP046
+class Positive(Generic[Item]):  # noqa: UP046  # users' classes may have this older form
     cents: pydantic.PositiveInt
 
 
 @dataclass
 class Tree:
-    children: "list[Tree]"  # noqa: UP037
+    children: "list[Tree]"  # noqa: UP037  # a quoted annotation must work too
     refund: Refund | None = None
 
 

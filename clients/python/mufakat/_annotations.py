@@ -23,6 +23,11 @@ class _Annotation:
 ANNOTATION: Any = _Annotation()
 
 
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    # By default, an annotation with a name that only type checkers import would raise an error.
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
+
+
 def check_runs(function: Callable[..., Any], name: str) -> None:
     """Raises `TypeError` if a call would not run the function. A decorator may run a generator, so it is accepted."""
     if not callable(function):
@@ -69,8 +74,7 @@ def _subject(parameter: inspect.Parameter, name: str) -> str:
 
 def _first_parameter(function: Callable[..., Any]) -> inspect.Parameter | None:
     try:
-        # By default, an unknown name in any other annotation would raise an error.
-        first = next(iter(inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()), None)
+        first = next(iter(signature_of(function).parameters.values()), None)
     except TypeError, ValueError:
         # Some built-in functions have no signature.
         return None

@@ -1,7 +1,5 @@
 """The checks of a typed queue: of a payload before it is sent, and of a worker's annotation."""
 
-from __future__ import annotations
-
 from itertools import starmap
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin

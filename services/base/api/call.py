@@ -40,7 +40,7 @@ TIMEOUT_DIGITS_MAX = 15
 _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 
 
-class Call(ABC, Generic[MachineT]):  # noqa: UP046
+class Call(ABC, Generic[MachineT]):  # noqa: UP046  # the type variable is covariant
     """One request: its client, its idempotency key, and access to the Raft groups of this node. `MachineT` is the
     state machine of the operation's group."""
 

@@ -118,11 +118,9 @@ def joined(left: Leaf, right: Leaf) -> list[Leaf]:
 def _repacked(leaf: Leaf, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> list[Leaf]:
     all_keys, all_values = leaf.read(0, leaf.count)
     all_keys[start:stop], all_values[start:stop] = keys, values
-    return (
-        _packed(all_keys, all_values, [*map(add, map(len, all_keys), map(len, all_values), strict=False)])
-        if all_keys
-        else []
-    )
+    if not all_keys:
+        return []
+    return _packed(all_keys, all_values, [*map(add, map(len, all_keys), map(len, all_values), strict=False)])
 
 
 def _packed(keys: list[bytes], values: list[bytes], widths: list[int]) -> list[Leaf]:

@@ -27,6 +27,7 @@ from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
+from .._annotations import signature_of
 from .cached_call import SourceKey
 from .claims import claim
 from .functions import (
@@ -39,7 +40,6 @@ from .functions import (
     name_of,
     positional_names_of,
     resolved,
-    signature_of,
     unbound,
 )
 from .identities import Unidentified, digest, identity_of

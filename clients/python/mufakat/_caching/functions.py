@@ -150,11 +150,6 @@ def name_of(definition: Any) -> str:
     return f"{module}.{definition.__qualname__}"
 
 
-def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    # By default, an annotation with a name that only type checkers import would raise an error.
-    return inspect.signature(function, annotation_format=Format.FORWARDREF)
-
-
 def annotations_of(function: Callable[..., Any]) -> dict[str, Any]:
     # `__annotations__` raises if any of them has an unknown name.
     return get_annotations(function, format=Format.FORWARDREF)

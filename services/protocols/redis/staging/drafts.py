@@ -29,7 +29,7 @@ class Draft(Struct, frozen=True):
     """A changed collection, together with the splices that produced it."""
 
     value: Collection
-    #: The Redis key whose stored collection the splices start from. None if they start from an empty collection.
+    #: The Redis key of the stored collection before the first splice. None if that collection was empty.
     base: str | None
     chain: _Chain = None
     splices: int = 0
