@@ -67,7 +67,7 @@ async def test_cached_function_runs_uncached_only_if_it_needs_a_foreign_key_tag(
 
     async with mufakat.connect(site.url, token=LIMITED.secret) as client:
         cache = client.cache(prefix=SECOND)
-        generated, written = cache.cached(ignore=["runs"])(load), cache.cached(key="limited:{name}")(load)
+        generated, written = (cache.cached(key=key, ignore=["runs"])(load) for key in (None, "limited:{name}"))
 
         for _ in range(2):
             await generated("generated"), await written("written"), await written("not:ordinary")

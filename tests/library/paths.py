@@ -38,7 +38,8 @@ class InThreads:
         return InThreads(self.wrapped.queue(name))
 
     def cached(self, **options: Any) -> Callable[..., Any]:
-        return lambda function: _in_thread(self.wrapped.cached(**options)(_blocking(function)))
+        decorate = self.wrapped.cached(ignore=["function", "loop"], **options)
+        return lambda function: _in_thread(decorate(_blocking(function)))
 
     async def get_or_set(self, key: str, load: Callable[[str], Any], **options: Any) -> Any:
         return await asyncio.to_thread(self.wrapped.get_or_set, key, _blocking(load), **options)

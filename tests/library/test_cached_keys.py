@@ -23,7 +23,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import mufakat.sync
-from mufakat._caching import claims, identities
+from mufakat._caching import call_keys, claims, identities
 from mufakat._caching.call_keys import CallKeys
 
 GENERATED = "generated"
@@ -39,6 +39,9 @@ class Secret:
 
     def __getstate__(self):
         return {}
+
+    def reveal(self, a):
+        return self.text
 
 
 def price(a: Any, b: Any = 2) -> None:
@@ -426,7 +429,7 @@ def test_annotation_decides_which_type_has_the_written_key(annotation, ordinary,
 async def test_chosen_key_can_be_read_written_and_deleted(other, key, prefix, template):
     names = ["Arya", "Budi"]
 
-    @other.cache(prefix=prefix.format(key)).cached(key=template.format(key), required=True)
+    @other.cache(prefix=prefix.format(key)).cached(key=template.format(key), ignore=["names"], required=True)
     async def load(id: int) -> str:
         return names.pop(0)
 
@@ -482,18 +485,79 @@ def test_function_may_be_defined_again():
     assert ["user:7", "user:7", GENERATED] == [shown(define(body), 7) for body in ("1", "1", "2")]
 
 
-def test_closures_share_a_written_key_only_if_they_capture_the_same_objects():
-    def define(tenant, template, **options):
-        return keys_of(lambda a: (tenant, a), template, **options)
+def closure(tenant):
+    return lambda a: (tenant, a)
 
-    first, second = ["ann"], ["ben"]
 
-    assert ["list:7", "list:7", GENERATED] == [shown(define(each, "list:{a}"), 7) for each in (first, first, second)]
-    assert ["lock:7", None] == [shown(define(threading.Lock(), "lock:{a}"), 7) for _ in range(2)]
-    assert ["any:7"] * 2 == [shown(define(each, "any:{a}", ignore=["tenant"]), 7) for each in ("ann", "ben")]
-    assert ["of:ann:7", "of:ben:7"] == [shown(define(each, "of:{tenant}:{a}"), 7) for each in ("ann", "ben")]
-    assert GENERATED == shown(define("ann", "name:{a}"), 7), "another process may have another name"
-    assert GENERATED == shown(define(Secret("ann"), "record:{a}"), 7), "or another record"
+def decorated(tenant):
+    def load(a): ...
+
+    return wraps(load)(lambda a: (tenant, load(a)))
+
+
+def name_in_new_process(function, **options):
+    claims._claims.clear()
+    return name_of(keys_of(function, "report:{a}", **options), 7)
+
+
+@pytest.mark.parametrize("define", [closure, decorated])
+def test_closure_has_the_written_key_only_if_its_variables_are_named_or_ignored(define):
+    for name in ("ann", "ben"):
+        tenant = {"name": name}
+        assert f"of:{name}:7" == shown(keys_of(define(tenant), "of:{tenant[name]}:{a}"), 7)
+        assert "any:7" == shown(keys_of(define(tenant), "any:{a}", ignore=["tenant"]), 7)
+        assert GENERATED == shown(keys_of(define(tenant), "report:{a}"), 7)
+
+
+@pytest.mark.parametrize("define", [closure, decorated])
+def test_processes_share_results_if_they_capture_equal_values(define, caplog):
+    values = ["ann", "ben", None, Secret("ann"), Secret("ben"), price, Secret, os]
+
+    first, second = ([name_in_new_process(define(each)) for each in values] for _ in range(2))
+
+    assert first == second and len({*first} - {None}) == len(values)
+    assert not caplog.records
+
+
+@pytest.mark.parametrize("define", [closure, decorated])
+@pytest.mark.parametrize("create", [dict, list, threading.Lock, lambda: closure("ann"), lambda: Secret("").__eq__])
+def test_results_are_private_to_a_process_that_captures_an_object(define, create, caplog):
+    call_keys._warn_private.cache_clear()
+    tenant = create()
+
+    first, second = (name_in_new_process(define(tenant)) for _ in range(2))
+
+    assert None is not first != second
+    assert second == name_of(keys_of(define(tenant), "report:{a}"), 7), "a new definition with the same object"
+    assert ["ignore=['tenant']"] == re.findall(r"ignore=\S+", caplog.text)
+    assert second != name_of(keys_of(define(create()), "report:{a}"), 7)
+
+
+def test_template_accepts_a_method_behind_lru_cache():
+    first, second = (name_in_new_process(cache(Secret(each).reveal)) for each in ("ann", "ben"))
+
+    assert None is not first != second
+
+
+async def test_invalidation_reaches_the_private_results_of_another_process(other, key):
+    def start_process(rows):
+        claims._claims.clear()
+
+        @other.cache(prefix=key).cached(key=":{id}", required=True)
+        async def load(id: int) -> str:
+            return rows[id]
+
+        return load
+
+    rows = {7: "ann"}
+    first, second = start_process(rows), start_process({7: "ben"})
+    assert ["ann", "ben"] == [await first(7), await second(7)]
+    rows[7] = "anna"
+    assert "ann" == await first(7)
+
+    await second.invalidate(7)
+
+    assert "anna" == await first(7)
 
 
 def test_key_that_two_templates_can_have_is_ambiguous():

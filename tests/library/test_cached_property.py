@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
@@ -166,6 +166,13 @@ class Case:
         exec(source, scope)
         return scope["define"](captured)
 
+    def definitions(self) -> Iterator[tuple[str, Any]]:
+        """Yields each function's name with a value to capture. Sometimes a second process defines them too."""
+        for _ in range(self.random.choice([1, 1, 2])):
+            claims._claims.clear()
+            for name in ("first", "second"):
+                yield from ((name, captured) for captured in self.random.sample(self.family, 2))
+
     def _compute(self, name: str, *values: Any) -> Any:
         self.runs += 1
         return self.build(f"{name}{[*map(self._describe, values)]}")
@@ -201,11 +208,10 @@ async def check(client: Any, seeds: range, kinds: list[str]) -> set[str]:
     for seed in seeds:
         case, functions = Case(seed, kinds), []
         decorate = client.cache(prefix=case.prefix).cached(key=case.key, ignore=case.ignore, ttl=60)
-        for name in ("first", "second"):
-            for captured in case.random.sample(case.family, 2):
-                with suppress(ValueError):
-                    cached = decorate(case.define(name, captured, "async " * is_async))
-                    functions.append((case.define(name, captured), cached))
+        for name, captured in case.definitions():
+            with suppress(ValueError):
+                cached = decorate(case.define(name, captured, "async " * is_async))
+                functions.append((case.define(name, captured), cached))
         for args, options in case.calls():
             for plain, cached in functions * 2:
                 expected, runs = plain(*args, **options), case.runs

@@ -174,7 +174,7 @@ async def test_result_keeps_its_type(other, key, caplog, is_resolvable):
         runs = []
         function = returning(annotation, result, runs, is_resolvable=is_resolvable)
         function.__qualname__ += str(position)
-        cached = other.cache(prefix=f"{key}{position}:").cached(key="{number}", ignore=["result"])(function)
+        cached = other.cache(prefix=f"{key}{position}:").cached(key="{number}", ignore=["result", "runs"])(function)
 
         found = [await cached(number) for number in (1, 1, 2)]
 
@@ -187,7 +187,7 @@ async def test_result_keeps_its_type(other, key, caplog, is_resolvable):
 
 async def test_miss_returns_the_functions_own_object_and_the_key_has_its_json(other, key):
     for number, (annotation, result, stored) in enumerate([("User", User("a"), {"name": "a"}), ("Any", b"a", b"a")]):
-        cached = other.cache(prefix=f"{key}{number}").cached(key=":{number}", ignore=["result"])(
+        cached = other.cache(prefix=f"{key}{number}").cached(key=":{number}", ignore=["result", "runs"])(
             returning(annotation, result, [])
         )
 

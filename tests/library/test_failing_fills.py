@@ -140,7 +140,7 @@ def test_call_that_starts_after_an_invalidation_gets_the_new_value():
     async def story():
         async with mufakat.connect(nodes.addresses) as mk:
 
-            @mk.cache().cached(key="k", tags=["t"])
+            @mk.cache().cached(key="k", tags=["t"], ignore=["source"])
             async def load():
                 value = source[0]
                 await asyncio.sleep(45)

@@ -17,7 +17,7 @@ class Move:
 
     Attributes:
         to: the target queue. None means that each message returns to the queue in which it became a dead letter.
-        count: the number of ready messages at the start, plus those that have overtaken one of them.
+        count: the number of ready messages at the start.
         moved: the number of messages moved until now.
         state: `running`, `completed`, `cancelled` or `failed`.
         trouble: the cause of a failure: `queue_full`, `queue_gone`, or `no_source` (`to` is None, but a message has

@@ -13,6 +13,9 @@ that runs other code.
 Another decorator may change the arguments or the defaults that the signature shows. The version of a decorated
 function therefore also says which arguments the call has passed, and how.
 
+A function with a template may capture objects that no other process can compare. Its version is then private to the
+process.
+
 A template without any text or prefix, such as "{id}", is never used as written.
 """
 
@@ -21,7 +24,7 @@ import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from types import CodeType
+from types import CodeType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -42,7 +45,7 @@ from .functions import (
     resolved,
     unbound,
 )
-from .identities import Unidentified, digest, identity_of
+from .identities import Unidentified, digest, identity_of, is_global
 from .key_templates import KeyTemplate, fields_in, value_at
 
 #: A generated key shows this many characters of the function's name, and this many digits of its version.
@@ -140,6 +143,7 @@ class CallKeys:
         self._is_bare = self._may_be_written = False
         if self._template is not None:
             self._claim_template(self._template, prefix + (key or ""), version)
+            version += self._keep_private()
         self._version = digest(ascii((version, [each.name for each in self._captured])))[:VERSION_DIGITS]
         #: Concurrent calls with one key share their source key, because any of them may get the next lease.
         self._sources: WeakValueDictionary[str, SourceKey] = WeakValueDictionary()
@@ -196,21 +200,22 @@ class CallKeys:
                 f"{self._name} has the key {key!r}, like {first.function_name}, so each would return the results of "
                 "the other. Give it a `key` with other text, or omit `key`."
             )
-        # Most captured objects are like global variables: a connection, or a list of calls. They identify a call
-        # only if they distinguish this closure from another one.
-        self._captured = [each for each in self._captured if self._is_constant(each) or not first.has_same(each)]
         self._is_bare = not any(first.literals)
         self._may_be_written = not self._is_bare and not self._captured and first.version == version
 
-    def _is_constant(self, variable: Captured) -> bool:
-        """Returns True for a value such as a tenant's name. The closure of another process may have another one."""
-        if variable.user is not self._layers[-1] or not variable.content:
-            return False
-        value: Any = variable.content[0]
-        hash_method: Any = type(value).__hash__
-        # A class that defines `==` has no hash by default. Most such classes are records, such as a dataclass.
-        is_value = not isinstance(value, Collection) if hash_method is None else hash_method is not object.__hash__
-        return value is not None and is_value and not callable(value) and not variable.is_assigned_by_user
+    def _keep_private(self) -> str:
+        """Removes the objects that the first definition has captured from `_captured`, and returns their identity.
+
+        Their contents cannot identify them: a connection has none, and a list of calls changes. Another process may
+        have captured other objects, such as the connection of another tenant, so it must get other keys.
+        """
+        numbered = [*enumerate(self._captured)]
+        private = {at: each.name for at, each in numbered if not _is_value(each) and self._claim.has_same(at, each)}
+        if not private:
+            return ""
+        self._captured = [each for at, each in numbered if at not in private]
+        _warn_private(self._name, tuple(sorted({*self._ignored, *private.values()})))
+        return f"{self._claim.id}{private}"
 
     def _is_template(self, tag: str) -> bool:
         """Returns True if the tag has placeholders, and each names an argument. Any other tag is plain text."""
@@ -362,6 +367,22 @@ class CallKeys:
 _identity_of_code: Callable[[CodeType], str] = lru_cache(1_000)(identity_of)
 
 
+def _is_value(variable: Captured) -> bool:
+    """Returns True if the contents identify the variable in all processes, as for a tenant's name or a class."""
+    if not variable.content:
+        return False
+    value: Any = variable.content[0]
+    if callable(value):
+        return is_global(value, getattr(value, "__qualname__", ""))
+    if variable.is_assigned_by_user:
+        return False
+    hash_method: Any = type(value).__hash__
+    if hash_method is None:
+        # A class that defines `==` has no hash by default. Most such classes are records, such as a dataclass.
+        return not isinstance(value, Collection)
+    return hash_method is not object.__hash__ or isinstance(value, ModuleType)
+
+
 def _with_tag(tags: Sequence[str], tag: str) -> Sequence[str]:
     return _checked_tags((*tags, tag))
 
@@ -382,3 +403,13 @@ def _is_name(text: str) -> bool:
 def _warn(function_name: str, why: str) -> None:
     """Logs each reason once, even if the function is defined again for each request."""
     logger.warning("A call of %s is not cached: %s", function_name, why)
+
+
+@lru_cache(1_000)
+def _warn_private(function_name: str, ignore: tuple[str, ...]) -> None:
+    logger.warning(
+        "The results of %s are not shared with other processes, because it captures objects that may differ there. "
+        "Name their attributes in `key`, or write ignore=%r if every process computes the same results.",
+        function_name,
+        list(ignore),
+    )

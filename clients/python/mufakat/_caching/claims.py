@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property
+from secrets import token_hex
 from typing import Any
 
 from .functions import Captured
@@ -21,19 +22,20 @@ class Claim:
     def __init__(
         self, function_name: str, version: str, captured: Sequence[Captured], literals: tuple[str, ...], pattern: str
     ) -> None:
+        #: Identifies the captured objects. No other process has the same id, except a fork with the same objects.
+        self.id = token_hex(16)
         self.function_name = function_name
         self.version = version
         #: The text around the placeholders, including the prefix.
         self.literals = literals
         self._pattern = pattern
-        self._captured = {(each.name, each.user.__code__): _reference_to(_object_in(each)) for each in captured}
+        self._captured = [_reference_to(_object_in(each)) for each in captured]
         #: The claims of other templates that may have the same text, such as `user:{name}` and `user:count`.
         self.rivals: set[weakref.ref[Claim]] = set()
 
-    def has_same(self, variable: Captured) -> bool:
-        """Returns True if the first definition has captured the same object."""
-        reference = self._captured.get((variable.name, variable.user.__code__))
-        return reference is not None and reference() is _object_in(variable)
+    def has_same(self, position: int, variable: Captured) -> bool:
+        """Returns True if the first definition has the same object at this position of its captured variables."""
+        return position < len(self._captured) and self._captured[position]() is _object_in(variable)
 
     def is_contested(self, key: str) -> bool:
         """Returns True if a call with another template can have this key too."""

@@ -111,7 +111,7 @@ class _Walk:
 
 def _definition(value: Any) -> Iterable[Any]:
     """Describes a function or a class. If it is not global, its name does not tell it from others."""
-    if _is_global(value, value.__qualname__):
+    if is_global(value, value.__qualname__):
         return "global", name_of(value)
     if isinstance(value, type):
         return "class", name_of(value), value.__bases__, [*_members(value)]
@@ -153,7 +153,7 @@ def _state(value: Any) -> Iterable[Any]:
     reducer = copyreg.dispatch_table.get(kind)
     reduced = value.__reduce_ex__(_PROTOCOL) if reducer is None else reducer(value)
     if isinstance(reduced, str):
-        if not _is_global(value, reduced):
+        if not is_global(value, reduced):
             raise Unidentified(f"{reduced} is not a global name")
         return "object", getattr(value, "__module__", None), reduced
     # The fourth and fifth parts iterate over the items of a collection.
@@ -162,6 +162,6 @@ def _state(value: Any) -> Iterable[Any]:
     return "state", kind, attributes, *parts
 
 
-def _is_global(value: Any, name: str) -> bool:
+def is_global(value: Any, name: str) -> bool:
     module = sys.modules.get(getattr(value, "__module__", "builtins"))
     return reduce(lambda outer, part: getattr(outer, part, None), name.split("."), module) is value
