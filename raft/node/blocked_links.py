@@ -22,6 +22,7 @@ from ..messaging.peer_messages import Transport
 from ..messaging.queries import Queries
 from ..runtime.condition import Condition
 from ..snapshots.snapshotter import Snapshotter
+from ..storage.disk_queue import DiskQueue
 from .large_probes import LargeProbes
 
 #: The time after which a link counts as blocked. It does not grow with the election timeout, which a blocked link
@@ -44,9 +45,10 @@ logger = get_logger("raft.node")
 class _Starvation:
     """Measures how long a follower has lacked committed entries without any progress."""
 
-    def __init__(self, core: RaftCore, transport: Transport, snapshotter: Snapshotter) -> None:
+    def __init__(self, core: RaftCore, transport: Transport, disk: DiskQueue, snapshotter: Snapshotter) -> None:
         self._core = core
         self._transport = transport
+        self._disk = disk
         self._snapshotter = snapshotter
         #: The time without progress in the current term, not counting pauses and waits for this node's own work.
         self.waited_ms = 0
@@ -86,8 +88,8 @@ class _Starvation:
     def _has_own_work(self, leader: NodeId) -> bool:
         """Returns True if this node's disk or state machine may be the reason why nothing arrives or is applied, or
         if the leader may be waiting for a reply that is queued behind a large request."""
-        core, log = self._core, self._core.log
-        is_busy = log.durable_index < log.last_index or core.applied_index < log.commit_index
+        core = self._core
+        is_busy = self._disk.waiting > 0 or core.applied_index < core.log.commit_index
         waits_for_disk = core.append_bytes_left == 0 or self._snapshotter.waits_for_disk
         return is_busy or waits_for_disk or self._transport.is_backed_up(leader)
 
@@ -104,6 +106,7 @@ class BlockedLinks:
         queries: Queries,
         tasks: Background,
         clock_ms: Callable[[], int],
+        disk: DiskQueue,
         snapshotter: Snapshotter,
     ) -> None:
         self._group = group
@@ -113,7 +116,7 @@ class BlockedLinks:
         self._snapshotter = snapshotter
         self._clock_ms = clock_ms
         self._limit_ms = max(BLOCKED_MS, 2 * core.config.election_timeout_max_ms)
-        self._starvation = _Starvation(core, transport, snapshotter)
+        self._starvation = _Starvation(core, transport, disk, snapshotter)
         self._probes = LargeProbes(transport, tasks, self._limit_ms)
         #: The last known leader. A blocked link also delays heartbeats, so the core often forgets its leader.
         self._leader = NO_NODE

@@ -168,6 +168,7 @@ class RaftNode(Driver[StateMachineT]):
             self.peers,
             self._disk_tasks,
             self.now_ms,
+            self.disk,
             self.snapshotter,
         )
         self.pulse.listeners.append(self.blocked_links.on_pulse)

@@ -390,6 +390,19 @@ def test_a_slow_disk_is_no_blocked_link(slow):
         assert world.actions == []
 
 
+def test_a_disk_that_hangs_on_a_new_term_is_no_blocked_link():
+    """The follower cannot reply before its term is durable, so the leader sends it no entries."""
+    with cluster("queue") as world:
+        world.isolate("n1")
+        world.sleep(5)
+        world.nodes["n1"].disk.hang()
+
+        world.mend()
+        world.sleep(WITHIN_S)
+
+        assert group_lag(world, "n1") and world.actions == []
+
+
 @pytest.mark.nightly_except("n2+n3")
 @pytest.mark.parametrize("paused", [("n1",), ("n2", "n3"), NODES], ids="+".join)
 def test_overload_is_no_blocked_link(paused):
