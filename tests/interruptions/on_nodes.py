@@ -248,7 +248,8 @@ class RestoreIntoNodes(Scenario):
         if "cache" in self.groups:
             servers.ask("n1", "/cache/put", {"key": "A", "val": "kept"})
         address = f"127.0.0.1:{servers.ports['n1']}"
-        self.succeed("backup", "--node", address, backup)
+        absent = [f"--without={group}" for group in ("lock", "queue", "cache") if group not in self.groups]
+        self.succeed("backup", "--node", address, *absent, backup)
         servers.settings["bootstrap"] = "backup"
         self.command = ("restore", backup, "--node", address, "--timeout", "60")
 
