@@ -20,7 +20,7 @@ import yaml
 #: Maps a command, such as `lock acquire`, to its flags and their defaults.
 Commands = dict[str, dict[str, str]]
 
-ADAPTERS = ("mufakat.taskiq", "mufakat.dogpile")
+ADAPTERS = ("mufakat.taskiq", "mufakat.dogpile", "mufakat.opentelemetry")
 LIBRARY = ("mufakat", "mufakat.sync", "mufakat.testing", *ADAPTERS)
 
 _ALIAS = re.compile(r"`(\w+)` means the same")
@@ -110,7 +110,9 @@ def public_names() -> Iterator[str]:
 
 
 def _public(module: ModuleType) -> Iterator[tuple[str, Any]]:
-    named = ((name, value) for name, value in sorted(vars(module).items()) if name[0] != "_")
+    # `mufakat` imports a name at its first use, so `vars` alone would miss most of them.
+    names = sorted({*vars(module), *getattr(module, "__all__", ())})
+    named = ((name, getattr(module, name)) for name in names if name[0] != "_")
     return ((name, value) for name, value in named if inspect.isclass(value) or inspect.isfunction(value))
 
 

@@ -20,9 +20,9 @@ KINDS = ANY, NUMBER, TEXT, TRUTH = "(any)", "(number)", "(text)", "(truth)"
 
 #: Fields that differ between clusters.
 VARY = {
-    "began", "bytes", "detail", "duplicates", "fill", "hash", "highest_token", "last_due", "leader", "lease",
-    "move_id", "msg_id", "msg_ids", "mufakat.due", "next_due", "position", "previous_version", "receipt", "token",
-    "version",
+    "began", "bytes", "dead_fullness", "detail", "duplicates", "fill", "hash", "highest_token", "last_due", "leader",
+    "lease", "longest_snoozed_id", "mark", "move_id", "msg_id", "msg_ids", "mufakat.due", "next_due", "position",
+    "previous_version", "receipt", "settings_version", "token", "version",
 }  # fmt: skip
 #: Fields with these suffixes also differ between clusters.
 VARYING_ENDS = ("_s", "_ms", "_index")

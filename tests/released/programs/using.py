@@ -83,6 +83,14 @@ def _unused_names(signatures: Mapping[str, Mapping[str, str]], files: Iterable[P
             called = node.func.attr if isinstance(node.func, ast.Attribute) else node.func.id
             used[called].update(each.arg for each in node.keywords if each.arg)
             used[called].update(str(place) for place in range(len(node.args)))
+        elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            # A decorator without parentheses gets the function as its first argument.
+            for decorator in (each for each in node.decorator_list if isinstance(each, ast.Attribute)):
+                used[decorator.attr].add("0")
+        elif isinstance(node, ast.ClassDef) and node.bases:
+            # A subclass uses the methods that it overrides.
+            for method in (each for each in node.body if isinstance(each, ast.FunctionDef)):
+                used[method.name].update(str(place) for place in range(len(method.args.args) - 1))
     for name, parameters in signatures.items():
         called = name.rpartition(".")[2]
         if called not in used:

@@ -48,7 +48,6 @@ UNUSED = {
     "GET /log answers overwritten.": "It needs a deposed leader: tests/cluster/test_log_view.py.",
     "GET /status answers overload.": "It needs an overloaded host.",
     "mufakat import --source-": "It needs a Redis server with TLS: tests/services/tools/test_transfer_sources.py.",
-    "mufakat queue run --follow-queue": "The flag no longer exists; see `corrected`.",
     **{f"mufakat.Client.{name}": _OWN for name in ("calls", "new_calls", "see_through", "wait_requests")},
     **{f"mufakat.Held.{name}": _OWN for name in ("guard", "on_closed", "on_lost")},
     "mufakat.Lock.for_leading": _OWN,

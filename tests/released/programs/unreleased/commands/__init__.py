@@ -1,0 +1,1 @@
+"""Scripts that use the `mufakat` commands for data."""

@@ -1,0 +1,1 @@
+"""Programs that use the Python library, its adapters and `mufakat.testing`."""

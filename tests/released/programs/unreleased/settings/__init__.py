@@ -1,0 +1,1 @@
+"""Programs that start a node of their own, each with its `.env` file."""
