@@ -12,6 +12,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import socket
 import sys
 import tarfile
@@ -107,6 +108,8 @@ class Filling:
         self._asked = 0
         #: `[path, body, key, response]` of each request with an idempotency key. Tests repeat these requests.
         self.keyed: list[list[Any]] = []
+        #: A mark from between the two failures in the queue `marked`.
+        self.mark = ""
 
     def post(self, path: str, body: Answer, *, keyed: bool = False) -> Any:
         """Sends a request to the next node in round-robin order."""
@@ -254,6 +257,82 @@ class Filling:
         # The list is stored, and its second queue has the next turn.
         assert self.post("/queue/deq", {"queues": TURNS, "visibility": 12 * HOUR}, keyed=True)["queue"] == TURNS[0]
 
+    def version_22(self) -> None:
+        """Uses the features that the log versions 19 to 22 added. No snooze ends and no move advances in a test."""
+        for owner, slots in (("wide", 5), ("narrow", 2)):
+            assert self.post("/lock/acquire", {"key": "mixed", "client_id": owner, "slots": slots})["ok"]
+        self._copies()
+        self._kept_dead_letters()
+        self._retries()
+        self._marked_messages()
+
+    def _copies(self) -> None:
+        copy, protected = {"val": 1, "evictable": True}, {"val": 1, "ttl": 24 * HOUR, "evictable": False}
+        for operation in ("mput", "commit"):
+            items = [{"key": f"copy:{operation}", **copy}, {"key": f"protected:{operation}", **protected}]
+            assert self.post(f"/cache/{operation}", {"items": items})["ok"]
+        for kind, line in (("copy", copy), ("protected", protected)):
+            assert self.post("/cache/put", {"key": f"{kind}:put", **line}, keyed=True)["ok"]
+            version = self.post("/cache/put", {"key": f"{kind}:edit", **line})["version"]
+            edit = {"key": f"{kind}:edit", "if_version": version, "ttl": 12 * HOUR, "tags": ["edited"]}
+            assert self.post("/cache/edit", edit, keyed=True)["ok"]
+
+    def _kept_dead_letters(self) -> None:
+        # These values are the stored form of an unset setting.
+        defaults = {"dead_ttl": 14 * 24 * HOUR, "max_dead": 100_000, "retry_delay": 0}
+        for queue in ("chosen", "unset"):
+            self._configure(queue, **defaults)
+        self._configure("unset", **dict.fromkeys(defaults, "default"))
+        for queue in ("chosen", "unset"):
+            self._fail(queue)
+        self._configure("stopped", max_bytes=1_500)
+        while self.push("stopped", "x" * 90):
+            self.post("/queue/reject", self._delivery("stopped"))
+        # Only their marks show that these are dead letters. The first has failed again.
+        self._configure("former source", dead_letter_queue="former:failed")
+        for _ in range(2):
+            self._fail("former source")
+        assert self.post("/queue/nack", {**self._delivery("former:failed"), "delay": 0, "reason": "again"})["ok"]
+        assert self.post("/queue/delete", {"queue": "former source"})["ok"]
+        assert self.push("former:failed", "job")
+
+    def _retries(self) -> None:
+        for queue in ("chosen", "unset"):
+            assert self.push(queue, "second delivery")
+            assert self.post("/queue/nack", self._delivery(queue))["state"] == "ready"
+            self._delivery(queue, visibility=12 * HOUR)
+        for queue in ("started", "waiting"):
+            assert self.push(queue, 1, dedup_id="x", dedup="until_started")
+        self._delivery("started", visibility=12 * HOUR)
+        schedule = {"queue": "reports", "payload": 1, "every": 24 * HOUR, "dedup_id": "x", "dedup": "until_started"}
+        assert self.post("/queue/schedule", {"name": "started", **schedule})["ok"]
+        self._configure("unordered", group_concurrency=2)
+        for payload in ("retry", "running"):
+            assert self.push("unordered", payload, group="g")
+        retry, _ = (self._delivery("unordered", visibility=12 * HOUR) for _ in range(2))
+        assert self.post("/queue/nack", {**retry, "delay": 12 * HOUR})["ok"]
+        assert self.push("unordered", "low", group="g")
+        assert self.push("unordered", "high", group="g", priority=9)
+        self._configure("snoozed", max_deliveries=1)
+        for payload, delay in (("sleeps", 12 * HOUR), ("is back", 0)):
+            assert self.push("snoozed", payload)
+            assert self.post("/queue/nack", {**self._delivery("snoozed"), "snooze": True, "delay": delay})["ok"]
+
+    def _marked_messages(self) -> None:
+        assert all(self.push("marked", payload) for payload in ("dead before", "dead after"))
+        self.post("/queue/reject", self._delivery("marked"))
+        self.mark = looked("/queue/stats", queue="marked")["mark"]
+        self.post("/queue/reject", self._delivery("marked"))
+        # The move waits for the job in flight. It must not take the later message.
+        assert all(self.push("moving", payload, group="g") for payload in ("running", "in the scope"))
+        self._delivery("moving", visibility=12 * HOUR)
+        assert self.post("/queue/move", {"queue": "moving", "to": "moved"})["count"] == 1
+        assert self.push("moving", "later", priority=9)
+
+    def _fail(self, queue: str) -> None:
+        assert self.push(queue, "dead")
+        assert self.post("/queue/reject", self._delivery(queue))["ok"]
+
     def _configure(self, queue: str, **settings: Any) -> None:
         assert self.post("/queue/config", {"queue": queue, **settings})["ok"]
 
@@ -291,6 +370,12 @@ def looked(path: str, **query: Any) -> Answer:
     return dict(answer)
 
 
+def log_version() -> int:
+    """Returns the log version that all groups use."""
+    (version,) = {*re.findall(rb"^mufakat_log_version\{.*\} (\d+)", ask("n1", "/metrics")[1], re.MULTILINE)}
+    return int(version)
+
+
 def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> None:
     with tempfile.TemporaryDirectory() as name, socket.socket() as subscriber:
         folder = Path(name)
@@ -304,12 +389,16 @@ def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> No
             # `version_9` must come last, because it fills the archive of idempotency keys.
             filling.version_14()
             filling.version_18()
+            filling.version_22()
             filling.version_9()
             for group in GROUPS:
                 (folder / f"{group}.backup").write_bytes(ask("n1", "/admin/backup", group=group)[1])
             held = picture(looked)
             held["redis"] = list(zip(READS, asyncio.run(ask_redis(READS)), strict=True))
             held["exceptions"] = {"limited": looked("/queue/exceptions", queue="limited")}
+            held["schedules"] = looked("/queue/schedules")["schedules"]
+            held["mark"] = filling.mark
+            held["log_version"] = log_version()
             assert looked("/cache/lines", limit=1)["sharers"]
         assert (folder / "n1" / "queue" / "PAYLOAD_OWNER").exists() == (snapshot_entries == VARIANTS["snapshot"])
         state = {"release": release, "wall_us": time.time_ns() // 1000, "keyed": filling.keyed, **held}

@@ -4,6 +4,7 @@ The expected state consists of the release's own API responses (`store.py`). Rem
 cached copies, and the bytes counted for a message may differ.
 """
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -23,13 +24,14 @@ from tests.released.data.store import GROUPS, HOUR, NODES, TURNS, VARIANTS, pict
 from tests.tiers import long_unless
 
 STORED = sorted(ROOT.glob("*.tar.xz"))
-#: Fields that a restart resets, or that only describe the location of cached copies.
-OF_THAT_MOMENT = {"waiters", "queue_length", "state", "node"}
+#: Fields that a restart or a restore changes, or that only describe the location of cached copies.
+OF_THAT_MOMENT = {"waiters", "queue_length", "state", "node", "mark"}
 #: Fields that may have increased, because the current code counts more bytes for a message.
 MAY_GROW = {"bytes", "max_bytes"}
 #: The tolerance for time fields, in seconds.
 SLACK_S = 60
-#: The queue settings that log version 19 unsets, with their earlier defaults.
+#: The log version that unsets these queue settings, and their earlier defaults.
+NEW_DEFAULTS_SINCE = 19
 OLD_DEFAULTS = {"max_dead": 100_000, "max_dead_bytes": 64 << 20, "dead_ttl": 14 * 86_400, "retry_delay": 0}
 
 Folder = tuple[Path, dict[str, Any]]
@@ -97,10 +99,99 @@ def check_changes(world: World) -> None:
     assert asked(world, "/queue/deq", {"queues": ["absent", "changed"]}, node="n1")["payload"] == 2
 
 
+def payloads(world: World, queue: str, state: str = "ready") -> list[Any]:
+    return [each["payload"] for each in asked(world, "/queue/peek", queue=queue, state=state)["messages"]]
+
+
+def received(world: World, **source: str) -> list[Any]:
+    messages = asked(world, "/queue/deq", {**source, "max": 20, "visibility": HOUR})["messages"]
+    return [each["payload"] for each in messages]
+
+
+def stored_delivery(state: dict[str, Any], queue: str) -> dict[str, str]:
+    (message,) = state["messages"][f"{queue} in_flight"]
+    return {"msg_id": message["msg_id"], "receipt": message["receipt"]}
+
+
+def check_mixed_slots(world: World, state: dict[str, Any]) -> None:
+    """The lowest `slots` applies until its holder is gone."""
+    third = {"key": "mixed", "client_id": "third", "slots": 5}
+    assert asked(world, "/lock/acquire", third)["reason"] == "locked"
+    wide, narrow = (each["token"] for each in state["locks"]["mixed"]["holders"])
+    release = {"key": "mixed", "client_id": "narrow"}
+    assert asked(world, "/lock/force_release", {**release, "max_token": wide})["reason"] == "changed"
+    assert asked(world, "/lock/force_release", {**release, "max_token": narrow})["ok"]
+    assert asked(world, "/lock/acquire", third)["ok"]
+
+
+def check_dead_letters(world: World) -> None:
+    send = {"queue": "stopped", "payload": 1}
+    assert "dead letters" in asked(world, "/queue/push", send)["detail"]
+    assert asked(world, "/queue/purge", {"queue": "stopped", "state": "dead"})["ok"]
+    assert asked(world, "/queue/push", send)["ok"]
+
+    assert received(world, prefix="former:") == ["job"]
+    assert received(world, queue="former:failed") == ["dead", "dead"]
+
+
+def check_retries(world: World, state: dict[str, Any]) -> None:
+    nacked = [asked(world, "/queue/nack", stored_delivery(state, queue))["state"] for queue in ("chosen", "unset")]
+    assert nacked == ["ready", "delayed"]
+
+    send = {"payload": 2, "dedup_id": "x", "dedup": "until_started"}
+    sent = [asked(world, "/queue/push", {"queue": queue, **send}) for queue in ("started", "waiting")]
+    assert [(each["ok"], "duplicate" in each) for each in sent] == [(True, False), (True, True)]
+
+    # The waiting retry takes no place, and the snooze has used no attempt.
+    assert received(world, queue="unordered") == ["high"]
+    snoozed = asked(world, "/queue/deq", {"queue": "snoozed"})
+    assert (snoozed["payload"], snoozed["delivery"]) == ("is back", 1)
+
+
+def check_preconditions(world: World, state: dict[str, Any]) -> None:
+    """The marks and versions that the release has returned are still valid."""
+    assert asked(world, "/queue/redrive", {"queue": "marked", "as_of": state["mark"]})["moved"] == 1
+    assert payloads(world, "marked", "dead") == ["dead after"]
+
+    change = {"queue": "chosen", "max_dead": 7, "if_version": state["queues"]["chosen"]["settings_version"]}
+    assert [asked(world, "/queue/config", change)["ok"] for _ in range(2)] == [True, False]
+    for schedule in state["schedules"]:
+        assert asked(world, "/queue/unschedule", {"name": schedule["name"], "if_version": schedule["version"]})["ok"]
+
+    assert asked(world, "/queue/ack", stored_delivery(state, "moving"))["ok"]
+    for _ in range(50):
+        if asked(world, "/queue/moves", queue="moving")["moves"][0]["state"] == "completed":
+            break
+        world.run(asyncio.sleep(0.2))
+    assert [payloads(world, queue) for queue in ("moved", "moving")] == [["in the scope"], ["later"]]
+
+
+def check_copies(world: World) -> None:
+    """New copies replace the stored ones, but no protected key."""
+    assert asked(world, "/cache/set_eviction", {"policy": "copies-lru"})["ok"]
+    assert asked(world, "/admin/limits", {"group": "cache", "limits": {"lines_max": 100}})["ok"]
+    for batch in range(5):
+        items = [{"key": f"new:{batch}:{each}", "val": 1, "evictable": True} for each in range(20)]
+        assert asked(world, "/cache/mput", {"items": items})["ok"]
+
+    left = [len(asked(world, "/cache/lines", prefix=prefix)["lines"]) for prefix in ("copy:", "protected:")]
+    assert left == [0, 4]
+
+
+def check_version_22(world: World, state: dict[str, Any]) -> None:
+    """Uses the state of `Filling.version_22`."""
+    check_mixed_slots(world, state)
+    check_dead_letters(world)
+    check_retries(world, state)
+    check_preconditions(world, state)
+    check_copies(world)
+
+
 def check_whole(folder: Path, state: dict[str, Any], nodes: Sequence[str]) -> None:
     """Archives from before `b5d9ecf4` have no wall clock time and no Redis replies. Only those after `f60284f9` have
-    exceptions."""
-    world, version = opened(folder, state.get("wall_us")), KNOWN if nodes == NODES else FLOOR
+    exceptions, and only those after `eca1a505` name their log version."""
+    stored_version = state.get("log_version", 0)
+    world, version = opened(folder, state.get("wall_us")), KNOWN if nodes == NODES else max(FLOOR, stored_version)
     with running(world, nodes):
         world.until(lambda: versions(world) == {version}, 10, "all groups have reached their version")
         check_redis(world, state.get("redis", []))
@@ -108,7 +199,7 @@ def check_whole(folder: Path, state: dict[str, Any], nodes: Sequence[str]) -> No
             assert list(differences(exceptions, asked(world, "/queue/exceptions", queue=queue))) == []
         now = picture(lambda path, **query: asked(world, path, **query))
         then = {name: state[name] for name in now}
-        if version > FLOOR:
+        if stored_version < NEW_DEFAULTS_SINCE <= version:
             apply_new_defaults(then)
         again = [(answer, asked(world, path, body, key)) for path, body, key, answer in state["keyed"]]
 
@@ -117,6 +208,8 @@ def check_whole(folder: Path, state: dict[str, Any], nodes: Sequence[str]) -> No
         assert all(answer.pop("replayed") for _, answer in again)
         assert [each for then, now in again for each in differences(then, now)] == []
         check_changes(world)
+        if stored_version >= 22:
+            check_version_22(world, state)
         assert world.failures == []
 
 

@@ -7,6 +7,7 @@
     versions_10_to_14.py       scripts for the rules of these log versions
     versions_15_and_16.py      the same for these versions
     versions_17_and_18.py      the same for these versions
+    versions_19_to_22.py       the same for these versions, with the queue's cases in queue_versions_19_to_22.py
     key_archive.py             a script for the idempotency keys of all groups
     record.py                  applies the workloads with the code of a release
     test_logs.py               applies the recorded logs with the current code

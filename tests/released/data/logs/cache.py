@@ -5,7 +5,7 @@ from random import Random
 from typing import Any, ClassVar
 
 from tests.released.data.logs.cache_version_9 import CacheVersion9Workload, key_tag
-from tests.released.data.logs.redis_commits import KEEP_EXPIRY, KEEP_VALUE, RedisWorkload
+from tests.released.data.logs.redis_commits import KEEP_EXPIRY, KEEP_VALUE, RedisWorkload, store_of
 from tests.released.data.logs.workload import Answer, Request, Step, Workload, request
 
 #: The log version that added the commands of `RedisWorkload`.
@@ -25,6 +25,8 @@ class CacheWorkload(Workload):
         self._version_9 = CacheVersion9Workload(random, machine)
 
     def next(self) -> Request:
+        if self.machine.version >= 22 and self.chance(12):
+            return self._edit()
         if self.machine.version >= 9 and self.chance(3):
             return self._version_9.next()
         if self.machine.version >= REDIS_SINCE and self.chance(3):
@@ -74,16 +76,27 @@ class CacheWorkload(Workload):
             tags=self._tags(),
             lease=lease,
             keep_copy=not self.chance(4),
+            is_copy=self.chance(2),
         )
 
     def _put_many(self) -> Request:
         items = [(key, self._value(), self._ttl_ms(), self._condition(key), self._tags()) for key in self._keys(2)]
-        return request("mput", items=[item if item[4] else item[:4] for item in items], node=self._node())
+        rows = [item if item[4] else item[:4] for item in items]
+        return request("mput", items=rows, node=self._node(), copies=self.one_of((), (1,), (0, 1)))
 
     def _commit(self) -> Request:
         versions = [(key, self._versions.get(key, 0)) for key in self._keys(self.one_of(0, 0, 1))]
         changes = [self._change(key) for key in self._keys(self.one_of(1, 2, 3))]
-        return request("commit", versions=versions, changes=changes, node=self._node())
+        copies = [place for place, (_, value, *_) in enumerate(changes) if value and self.chance(2)]
+        return request("commit", versions=versions, changes=changes, node=self._node(), copies=copies)
+
+    def _edit(self) -> Request:
+        key = self._keys(1)[0]
+        line = store_of(self.machine).row(key)
+        version = 1 if line is None or self.chance(6) else line.version
+        changes = {"value": self._value(), "ttl_ms": self._ttl_ms(), "tags": self._tags()}
+        named = {name: value for name, value in changes.items() if self.chance(2)}
+        return request("edit_line", key=key, if_version=version, node=self._node(), **named)
 
     def _change(self, key: str) -> tuple[str, bytes | None, int | None, list[str], bool]:
         value = self.one_of(None, KEEP_VALUE, self._value(), self._value())

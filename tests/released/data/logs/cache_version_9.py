@@ -56,7 +56,7 @@ class CacheVersion9Workload(Workload):
         offsets = [(node, "boot", -self._index, WALL_MS) for node in ("n1", "n2") if self.chance(2)]
         return self.one_of(
             request("clocks", outage_ms=self.one_of(0, 400, 5_000), offsets=offsets),
-            request("eviction", policy=self.one_of(*POLICIES, "unknown"), is_initial=self.chance(4)),
+            request("eviction", policy=self.one_of(*POLICIES, "copies-lru", "unknown"), is_initial=self.chance(4)),
             request("key_events", flags=self.one_of("", "KEg$", "Ex")),
         )
 

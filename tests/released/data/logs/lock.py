@@ -67,7 +67,7 @@ class LockWorkload(Workload):
         if fields["key"] == "k0" or self.chance(20):
             fields["period"] = self.one_of("monday", "monday", "tuesday")
         elif fields["key"] == "k1" or self.chance(20):
-            fields |= {"exclusive": False, "slots": self.one_of(3, 3, 3, 2), "take": self.one_of(1, 1, 2)}
+            fields |= {"exclusive": False, "slots": self.one_of(3, 3, 3, 2, 5), "take": self.one_of(1, 1, 2)}
         return Request("acquire", fields)
 
     def _acquire_many(self) -> Request:
@@ -90,8 +90,9 @@ class LockWorkload(Workload):
         return request("renew", **self._hold(), ttl_ms=self.one_of(100, 5_000))
 
     def _force_release(self) -> Request:
-        key, owner, _ = self.random.choice(self._grants)
-        return request("force_release", key=key, owner=self.one_of(None, owner))
+        key, owner, token = self.random.choice(self._grants)
+        max_token = self.one_of(0, 1, token or 0)
+        return request("force_release", key=key, owner=self.one_of(None, owner), max_token=max_token)
 
     def _withdraw(self) -> Request:
         keep_ms = self.one_of(0, 700)

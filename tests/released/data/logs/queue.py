@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from hashlib import sha256
+from importlib import import_module
 from random import Random
 from typing import Any, ClassVar
 
@@ -28,6 +29,7 @@ SETTINGS: dict[str, tuple[Any, ...]] = {
     "dedup_window_ms": (2_000, 300_000),
     "labels": ([("a", "1"), ("b", "2")], [("a", None)]),
     "begins": (True, False),
+    "unset": (["retry_ms", "retry_ms_max"], ["max_dead", "dead_ttl_ms"], ["max_bytes", "max_dead_bytes"]),
 }
 #: The delivery limits of a queue, of all its message groups, or of one group.
 DELIVERY_LIMITS: dict[str, tuple[Any, ...]] = {"concurrency": (0, 2, 5), "per_second": (0.0, 2.5), "burst": (0, 3)}
@@ -36,6 +38,17 @@ DELIVERY_LIMITS: dict[str, tuple[Any, ...]] = {"concurrency": (0, 2, 5), "per_se
 def listed(*names: str, is_strict: bool = False) -> dict[str, Any]:
     """Returns the fields of `deq_set` for a list of queues. Only a strict list may be unsorted."""
     return {"key": sha256(msgpack.encode((names, is_strict))).digest(), "names": names, "is_strict": is_strict}
+
+
+def mark_of(store: Any) -> tuple[int, int, int]:
+    """Returns the field `as_of` for the current state. It needs log version 22."""
+    return store.next_id, store.next_receipt, store.last_stamp
+
+
+def settings_version(store: Any, queue: str, group: str = "") -> str:
+    """Returns the field `if_version` for the current state. The import is late, so that it finds the release."""
+    preconditions = import_module("mufakat_server.services.queue.inspection.preconditions")
+    return str(preconditions.settings_version(store.queues.get(queue), group))
 
 
 class QueueWorkload(Workload):
@@ -54,10 +67,14 @@ class QueueWorkload(Workload):
         self._last_id = 1
         self._move_id = 1
         self._wall_ms = WALL_MS
+        #: A recent mark. The first one is invalid.
+        self._mark = (0, 0, 0)
         self._version_9 = QueueVersion9Script(machine)
 
     def next(self) -> Request:
         self._wall_ms += 100
+        if self.machine.version >= 22 and self.chance(15):
+            self._mark = mark_of(self.machine.inner.store)
         if self.machine.version >= 18 and self.chance(7):
             return self.one_of(self._receive_from_set, self._receive_from_set, self._limit, self._hold)()
         makers = (self._send, self._receive, self._settle, self._administer, self._schedule, self._move, self._delay)
@@ -89,7 +106,25 @@ class QueueWorkload(Workload):
         messages = [self._message() for _ in range(self.one_of(1, 2, 4))]
         more = [self._more() for _ in messages] if self.chance(2) else ()
         dates_ms = [self._date_ms() for _ in messages]
-        return {"messages": messages, "more": more, "dates_ms": dates_ms if any(dates_ms) else ()}
+        started = [until_done and self.chance(2) for _, _, until_done, _ in more]
+        return {
+            "messages": messages,
+            "more": more,
+            "dates_ms": dates_ms if any(dates_ms) else (),
+            "until_started": started if any(started) else (),
+        }
+
+    def _as_of(self) -> tuple[int, ...]:
+        return self._mark if self.chance(2) else ()
+
+    def _one_group(self) -> dict[str, str]:
+        """`start_sweep` has the fields of its step in a list, from which `record` drops none."""
+        return {"group": self.one_of("g0", "g1")} if self.machine.version >= 21 and self.chance(3) else {}
+
+    def _if_version(self, queue: str, group: str = "") -> str:
+        if self.machine.version < 22 or not self.chance(3):
+            return ""
+        return "other" if self.chance(4) else settings_version(self.machine.inner.store, queue, group)
 
     def _date_ms(self) -> int:
         return self._wall_ms + self.one_of(-500, 3_000) if self.chance(8) else 0
@@ -117,7 +152,8 @@ class QueueWorkload(Workload):
             return request("enq_batch", **self._batch(), begins=not self.chance(3))
         more = {} if self.chance(3) else dict(zip(MORE_FIELDS, self._more(), strict=True))
         message = dict(zip(MESSAGE_FIELDS, self._message(), strict=True))
-        return request("enq", **message, **more, date_ms=self._date_ms())
+        until_started = bool(more.get("until_done")) and self.chance(2)
+        return request("enq", **message, **more, date_ms=self._date_ms(), until_started=until_started)
 
     def _receive(self) -> Request:
         if self.chance(8):
@@ -152,12 +188,12 @@ class QueueWorkload(Workload):
             request("config", queue=queue, **limits),
             request("config", queue=queue, **{f"group_{name}": value for name, value in limits.items()}),
             request("config_group", queue=queue, group=group, paused=self.one_of(None, False, True), **limits),
-            request("config_group", queue=queue, group=group, reset=True),
+            request("config_group", queue=queue, group=group, reset=True, if_version=self._if_version(queue, group)),
         )
 
     def _hold(self) -> Request:
         hold = {"hold": self.one_of("group", "group", "queue"), "delay_ms": self.one_of(300, 2_000)}
-        return request(self.one_of("nack", "reject"), **self._delivery(), **hold)
+        return request(self.one_of("nack", "reject"), **self._delivery(), **hold, snooze=self.chance(2))
 
     def _settle(self) -> Request:
         delivery, reason = self._delivery(), self.one_of("", "failed")
@@ -167,11 +203,12 @@ class QueueWorkload(Workload):
             request("ack_batch", messages=self._deliveries[-2:]),
             request("ack_then", **delivery, **self._batch()),
             request("nack", **delivery, delay_ms=self.one_of(0, 0, 600), unseen=self.chance(3), reason=reason),
-            request("nack", **delivery),
+            request("nack", **delivery, backs_off=not self.chance(3)),
+            request("nack", **delivery, delay_ms=self.one_of(0, 600), reason=reason, snooze=True),
             request("extend", **delivery, visibility_ms=self.one_of(0, 4_000), last_attempt=last_attempt),
             request("reject", **delivery, reason=reason),
             request("reject", **delivery),
-            request("cancel", msg_ids=[delivery["msg_id"], self._last_id]),
+            request("cancel", msg_ids=[delivery["msg_id"], self._last_id], queue=self.one_of("", self._queue())),
             self._give_back(),
         )
 
@@ -187,33 +224,38 @@ class QueueWorkload(Workload):
         if kind < 5:
             settings = {name: self.one_of(*values) for name, values in SETTINGS.items() if self.chance(4)}
             dead_letter_queue = self.one_of(None, "", "q2") if queue != "q2" else None
+            settings["if_version"] = self._if_version(queue)
             return request("config", queue=queue, dead_letter_queue=dead_letter_queue, **settings)
+        group = self._one_group()
         if kind < 10:
             ids = self.one_of((), (), self._rejected)
-            return self._step("redrive", queue=queue, before_id=before_id, ids=ids, after_id=after_id)
+            return self._step("redrive", queue=queue, before_id=before_id, ids=ids, after_id=after_id, **group)
         if kind < 11:
             states = sorted(self.random.sample(range(4), self.one_of(1, 2, 4)))
-            return self._step("purge", queue=queue, states=states, before_id=before_id, after_id=after_id)
+            return self._step("purge", queue=queue, states=states, before_id=before_id, after_id=after_id, **group)
         return self._step("delete", queue=queue, force=self.chance(2), before_id=before_id, after_id=after_id)
 
     def _step(self, op: str, **fields: Any) -> Request:
         """Returns a step of a sweep, alone or as the start of a replicated sweep. `fields` are in their log order."""
         if self.machine.version >= 9 and self.chance(2):
-            return request("start_sweep", op=op, fields=[*fields.values()])
+            return request("start_sweep", op=op, fields=[*fields.values()], as_of=self._as_of())
         return Request(op, fields)
 
     def _schedule(self) -> Request:
         name, now_ms = self.one_of("s0", "s1"), self._wall_ms
-        if self.chance(8):
-            return request("unschedule", name=name)
         schedules = getattr(self.machine.inner.store, "schedules", None)
         current = None if schedules is None else schedules.get(name)
+        if self.chance(8):
+            return request(
+                "unschedule", name=name, if_version=self.one_of("", "other", getattr(current, "version", ""))
+            )
         if current is not None and not self.chance(3):
             due = self.one_of((), (now_ms,), (now_ms - 50, now_ms))
             firing = (name, current.revision - self.chance(6), due, self.one_of(0, now_ms - 70), now_ms, now_ms + 500)
             headers = self.one_of((), [b'{"h":"1"}'] * len(due))
             return request("fire", firings=[firing], again_ms=now_ms + 1_000, headers=headers)
         cron, zone, every_ms = self.one_of(("* * * * *", "Europe/Berlin", 0), ("", "", 500))
+        dedup_id = self.one_of("", "d0")
         return request(
             "schedule",
             name=name,
@@ -225,7 +267,8 @@ class QueueWorkload(Workload):
             since_ms=now_ms,
             next_ms=now_ms + 500,
             group=self.one_of("", "g0"),
-            dedup_id=self.one_of("", "d0"),
+            dedup_id=dedup_id,
+            until_started=bool(dedup_id) and self.chance(2),
         )
 
     def _move(self) -> Request:
@@ -237,7 +280,12 @@ class QueueWorkload(Workload):
             steps = [(each.id, each.moved + self.chance(8), self.one_of(1, 3, 100)) for each in running]
             return request("move_on", steps=steps)
         queue, to = self.one_of(("q2", ""), ("q2", "q0"), ("q0", "q1"), ("q1", "q3"))
-        return request("move", queue=queue, to=to, per_second=self.one_of(0, 5), began_ms=self._wall_ms)
+        scope = {
+            **self._one_group(),
+            "source": self.one_of("", "q0") if queue == "q2" else "",
+            "as_of": self._as_of(),
+        }
+        return request("move", queue=queue, to=to, per_second=self.one_of(0, 5), began_ms=self._wall_ms, **scope)
 
     def script(self) -> Iterator[Step]:
         yield from self._redriven()

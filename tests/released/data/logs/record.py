@@ -6,14 +6,14 @@ The checkout does not need to be installed. Product code is imported only after 
 """
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from importlib import import_module
 from itertools import chain
 from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.released.data.logs import versions_10_to_14, versions_15_and_16, versions_17_and_18
+from tests.released.data.logs import versions_10_to_14, versions_15_and_16, versions_17_and_18, versions_19_to_22
 from tests.released.data.logs.cache import CacheWorkload
 from tests.released.data.logs.key_archive import archived_keys
 from tests.released.data.logs.lock import LockWorkload
@@ -115,6 +115,9 @@ class Recorder:
 
     def add_script_of_version_18(self) -> None:
         self._add_steps(versions_17_and_18.script(self._group, self._workload))
+
+    def add_script_of_version_22(self, rises: Sequence[int]) -> None:
+        self._add_steps(versions_19_to_22.script(self._group, self._workload, rises))
 
     def _add_steps(self, steps: Iterable[Step]) -> None:
         """Appends a script that chooses its own snapshots and idempotency keys. Every entry gets a digest."""
@@ -225,6 +228,13 @@ def record(group: str, seed: int = 0) -> Recording:
         eighteenth.raise_version(17)
         eighteenth.add_script_of_version_18()
         logs.append(eighteenth.log)
+    if known >= 22:
+        # An upgrade from 0.4.0 skips the versions in between.
+        for name, rises in (("version 22", (19, 20, 21, 22)), ("18 to 22", (22,))):
+            recorder = Recorder(group, name, seed=seed)
+            recorder.raise_version(18)
+            recorder.add_script_of_version_22(rises)
+            logs.append(recorder.log)
     return Recording(known, {op: list(kind.__struct_fields__) for op, kind in rising.commands.items()}, logs)
 
 

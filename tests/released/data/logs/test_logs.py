@@ -20,6 +20,7 @@ from tests.tiers import long_unless
 RELEASES = since("a6f0564")
 #: The logs of each group. `rising` is random and passes through all versions from 1 on. `earliest` is random and
 #: begins with version 0. `scripted` has rare and large cases. `version N` has a case for each rule of that version.
+#: `18 to 22` has the cases of `version 22` around a single rise. Replace `unreleased` with the commit of the release.
 LOGS = [
     ("a6f0564", "rising"), ("a6f0564", "scripted"),
     ("34a1b20", "rising"), ("34a1b20", "scripted"), ("34a1b20", "earliest"),
@@ -31,6 +32,9 @@ LOGS = [
     ("f60284f9", "version 14"), ("f60284f9", "version 16"),
     ("eca1a505", "rising"), ("eca1a505", "scripted"), ("eca1a505", "earliest"), ("eca1a505", "version 9"),
     ("eca1a505", "version 14"), ("eca1a505", "version 16"), ("eca1a505", "version 18"),
+    ("unreleased", "rising"), ("unreleased", "scripted"), ("unreleased", "earliest"), ("unreleased", "version 9"),
+    ("unreleased", "version 14"), ("unreleased", "version 16"), ("unreleased", "version 18"),
+    ("unreleased", "version 22"), ("unreleased", "18 to 22"),
 ]  # fmt: skip
 #: The cases that the logs must contain, keyed by the first release that had them. `outcomes` defines the names.
 OUTCOMES = {
@@ -49,6 +53,7 @@ OUTCOMES = {
     ("8ea5b5b5", "lock"): {"acquire outdated_key"},
     ("f60284f9", "lock"): {"set_room ok", "acquire_many quota"},
     ("eca1a505", "lock"): {"renew_many ok", "renew_many not_held"},
+    ("unreleased", "lock"): {"force_release changed", "force_release replayed"},
     ("a6f0564", "queue"): {
         "enq quota", "enq replayed", "deq replayed", "deq waiting", "pop item", "ack ok", "ack stale_receipt",
         "nack ok", "extend ok", "reject ok", "redrive moved", "purge purged", "delete deleted", "delete in_flight",
@@ -72,6 +77,9 @@ OUTCOMES = {
         "deq_set messages", "deq_set waiting", "deq_set unknown_list", "deq_set replayed", "config_group ok",
         "config_group quota", "config_group replayed", "nack bad_request", "reject bad_request",
     },
+    ("unreleased", "queue"): {
+        "config changed", "config_group changed", "unschedule changed", "move changed", "ack_then duplicates",
+    },
     ("a6f0564", "cache"): {
         "put version_mismatch", "put lease_lost", "put replayed", "mput ok", "fill hit", "fill lease", "fill filling",
         "fill replayed", "fill quota", "incr not_an_integer", "incr out_of_range", "invalidate invalidated",
@@ -87,6 +95,10 @@ OUTCOMES = {
     ("8ea5b5b5", "cache"): {"delete outdated_key", "renew_leases ok", "renew_leases replayed"},
     ("f60284f9", "cache"): {"set_room ok", "sharing ok", "used ok"},
     ("eca1a505", "cache"): set(),
+    ("unreleased", "cache"): {
+        "edit_line ok", "edit_line version_mismatch", "edit_line bad_request", "edit_line quota",
+        "edit_line replayed",
+    },
 }  # fmt: skip
 
 each_group = pytest.mark.parametrize("group", SERVICES)
@@ -94,7 +106,8 @@ each_release = pytest.mark.parametrize(
     "release", [pytest.param(release, marks=long_unless(release == NEWEST)) for release in RELEASES]
 )
 each_log = pytest.mark.parametrize(
-    ("release", "name"), [pytest.param(*log, marks=long_unless(log[0] == NEWEST)) for log in LOGS]
+    ("release", "name"),
+    [pytest.param(*log, marks=long_unless(log[0] == NEWEST)) for log in LOGS if log[0] in RELEASES],
 )
 
 

@@ -7,6 +7,12 @@ from tests.released.data.logs.workload import SNAPSHOT, WALL_MS, Request, Step, 
 
 #: One step of a sweep handles 1,000 messages.
 TWO_STEPS = 1_010
+#: `OUTCOMES` requires that these commands meet an outdated scope. Random commands change with each new workload.
+OUTDATED = {
+    "lock": request("acquire", key="k", owner="outdated"),
+    "queue": request("cancel", msg_ids=[1]),
+    "cache": request("delete", key="k"),
+}
 
 
 def script(group: str, workload: Workload) -> Iterator[Step]:
@@ -16,6 +22,7 @@ def script(group: str, workload: Workload) -> Iterator[Step]:
     for scope in ("team", "#5d41402abc4b2a76", "=client-2", "client-2"):
         sent = workload.next()._replace(key=f"{scope}\1key")
         yield from (sent, workload.retry(sent)._replace(key=sent.key))
+    yield OUTDATED[group]._replace(key="client-2\1other")
 
 
 def _locks(workload: Workload) -> Iterator[Step]:

@@ -10,6 +10,8 @@ Answer = dict[str, Any]
 WALL_MS = 1_800_000_000_000
 #: The step of a script that takes a snapshot.
 SNAPSHOT: Final = "snapshot"
+#: The point in a `Case` at which the log version rises.
+RISE: Final = "rise"
 
 
 class Request(NamedTuple):
@@ -27,6 +29,8 @@ def request(op: str, /, **fields: Any) -> Request:
 
 #: One step of a script: a command, a list of commands for one entry, a time jump in milliseconds, or a snapshot.
 Step = Request | list[Request] | int | Literal["snapshot"]
+#: The steps for one rule, before and after the `RISE` to its log version.
+Case = Iterator[Step | Literal["rise"]]
 
 
 class Workload:
