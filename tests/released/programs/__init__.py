@@ -12,8 +12,11 @@ Between releases, do not change the behaviour of a program: it represents code t
 features go in `unreleased/`, which has the same layout. After a release:
 
 1. Add its commit to `tests.released.RELEASES`, and rename the directory after that commit.
-2. Move the programs of `unreleased/` into it, and delete the calls that the manual no longer shows.
-3. Empty the lists in `corrected`, and record the results with a checkout of the release::
+2. Move the programs of `unreleased/` into it, with their entries of `PROGRAMS` and `UNUSED`. Delete the calls that
+   the manual no longer shows.
+3. Make the imports between programs relative, because a commit that begins with a digit is no Python name.
+4. Edit the programs of `NEED_EARLIER_EVICTION`, which would wait for ever, and empty the lists in `corrected`.
+5. Record the results with a checkout of the release::
 
     python -m tests.released.programs.record COMMIT CHECKOUT
 """

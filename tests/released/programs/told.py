@@ -22,7 +22,7 @@ KINDS = ANY, NUMBER, TEXT, TRUTH = "(any)", "(number)", "(text)", "(truth)"
 VARY = {
     "began", "bytes", "dead_fullness", "detail", "duplicates", "fill", "hash", "highest_token", "last_due", "leader",
     "lease", "longest_snoozed_id", "mark", "move_id", "msg_id", "msg_ids", "mufakat.due", "next_due", "position",
-    "previous_version", "receipt", "settings_version", "token", "version",
+    "previous_version", "rate_bytes", "receipt", "settings_version", "token", "version",
 }  # fmt: skip
 #: Fields with these suffixes also differ between clusters.
 VARYING_ENDS = ("_s", "_ms", "_index")
@@ -31,6 +31,9 @@ _ADDRESS = re.compile(r"(http://)?\d+(\.\d+){3}(:\d+)?")
 
 def meaning_of(value: Any, name: str = "") -> Any:
     """Returns the value with all cluster-specific parts replaced by their types."""
+    if name == "peer_lags":
+        # Only a leader has these, and any node may lead.
+        return ANY
     if isinstance(value, dict):
         return {key: meaning_of(each, key) for key, each in value.items()}
     if isinstance(value, list | tuple):

@@ -8,6 +8,8 @@ from tests.released.programs.shell import Shell
 
 
 def program(shell: Shell) -> None:
+    # An earlier program of the cluster may have changed the default policy.
+    shell("cache eviction copies-lru")
     client = Connection(shell.addresses[0], shell.told)
     with client.file:
         client.play("FLUSHALL; HSET cart tea 2; SET visit 1 EX 3600; CONFIG GET maxmemory-policy")
