@@ -1,6 +1,7 @@
 """Tests the keys of `cached`: different calls never share a key, and ordinary keys stay as the program wrote them."""
 
 import asyncio
+import multiprocessing
 import os
 import re
 import subprocess
@@ -529,8 +530,70 @@ def test_results_are_private_to_a_process_that_captures_an_object(define, create
 
     assert None is not first != second
     assert second == name_of(keys_of(define(tenant), "report:{a}"), 7), "a new definition with the same object"
-    assert ["ignore=['tenant']"] == re.findall(r"ignore=\S+", caplog.text)
+    assert ["tenant"] == re.findall(r"captures `(\w+)`.*list it in `ignore`", caplog.text)
     assert second != name_of(keys_of(define(create()), "report:{a}"), 7)
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+def test_forked_child_has_its_own_private_results():
+    keys = keys_of(closure({}), "report:{a}")
+    context = multiprocessing.get_context("fork")
+    names = context.SimpleQueue()
+
+    for _ in range(2):
+        child = context.Process(target=lambda: names.put(name_of(keys, 7)))
+        child.start()
+        child.join()
+
+    assert 3 == len({names.get(), names.get(), name_of(keys, 7)} - {None})
+
+
+@pytest.mark.parametrize("tenants", [("ann", "ben"), ({"name": "ann"}, {"name": "ben"})], ids=["text", "dict"])
+@pytest.mark.parametrize("is_assigned_first", [True, False])
+def test_variable_that_is_assigned_after_the_definition_counts(tenants, is_assigned_first):
+    if is_assigned_first:
+        tenant = tenants[0]
+    keys, names = keys_of(lambda a: tenant, "report:{a}"), []
+
+    for tenant in tenants * 2:  # noqa: B007 - the closure reads it
+        names.append(name_of(keys, 7))
+
+    assert names[:2] == names[2:] and 2 == len({*names} - {None})
+
+
+def test_counter_that_the_function_assigns_does_not_change_its_key():
+    calls = 0
+
+    def load(a):
+        nonlocal calls
+        calls += 1
+
+    keys = keys_of(load, "report:{a}")
+    before = name_of(keys, 7)
+    load(7)
+
+    assert None is not before == name_of(keys, 7)
+
+
+def test_captured_proxy_is_not_asked_for_attributes():
+    class Proxy:
+        def __call__(self): ...
+
+        def __getattribute__(self, name):
+            raise RuntimeError("There is no request.")
+
+    assert GENERATED == shown(keys_of(closure(Proxy()), "report:{a}"), 7)
+
+
+@pytest.mark.parametrize("template", [None, "report:{a}"])
+def test_warning_does_not_advise_to_ignore_a_name_that_two_variables_have(template, caplog):
+    def guarded(function, tenant):
+        return wraps(function)(lambda a: (tenant, function(a)))
+
+    call_keys._warn_private.cache_clear()
+    name_of(keys_of(guarded(closure("ann"), threading.Lock()), template), 7)
+
+    assert "put `cached` below that decorator" in caplog.text and "`ignore`" not in caplog.text
 
 
 def test_template_accepts_a_method_behind_lru_cache():

@@ -13,18 +13,18 @@ that runs other code.
 Another decorator may change the arguments or the defaults that the signature shows. The version of a decorated
 function therefore also says which arguments the call has passed, and how.
 
-A function with a template may capture objects that no other process can compare. Its version is then private to the
-process.
+A function with a template may capture objects that no other process can compare. Its keys are then private to the
+process (`claims`).
 
 A template without any text or prefix, such as "{id}", is never used as written.
 """
 
 import logging
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from types import CodeType, ModuleType
+from types import CodeType
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -45,7 +45,7 @@ from .functions import (
     resolved,
     unbound,
 )
-from .identities import Unidentified, digest, identity_of, is_global
+from .identities import Unidentified, digest, identity_of
 from .key_templates import KeyTemplate, fields_in, value_at
 
 #: A generated key shows this many characters of the function's name, and this many digits of its version.
@@ -143,7 +143,6 @@ class CallKeys:
         self._is_bare = self._may_be_written = False
         if self._template is not None:
             self._claim_template(self._template, prefix + (key or ""), version)
-            version += self._keep_private()
         self._version = digest(ascii((version, [each.name for each in self._captured])))[:VERSION_DIGITS]
         #: Concurrent calls with one key share their source key, because any of them may get the next lease.
         self._sources: WeakValueDictionary[str, SourceKey] = WeakValueDictionary()
@@ -202,20 +201,6 @@ class CallKeys:
             )
         self._is_bare = not any(first.literals)
         self._may_be_written = not self._is_bare and not self._captured and first.version == version
-
-    def _keep_private(self) -> str:
-        """Removes the objects that the first definition has captured from `_captured`, and returns their identity.
-
-        Their contents cannot identify them: a connection has none, and a list of calls changes. Another process may
-        have captured other objects, such as the connection of another tenant, so it must get other keys.
-        """
-        numbered = [*enumerate(self._captured)]
-        private = {at: each.name for at, each in numbered if not _is_value(each) and self._claim.has_same(at, each)}
-        if not private:
-            return ""
-        self._captured = [each for at, each in numbered if at not in private]
-        _warn_private(self._name, tuple(sorted({*self._ignored, *private.values()})))
-        return f"{self._claim.id}{private}"
 
     def _is_template(self, tag: str) -> bool:
         """Returns True if the tag has placeholders, and each names an argument. Any other tag is plain text."""
@@ -346,15 +331,25 @@ class CallKeys:
                 value = value_at(name, variables)
                 is_omitted = name in self._markers and value is self._markers[name]
                 identities.append("omitted" if is_omitted else identity_of(value, self._layers))
-            for each in self._captured:
+            for position, each in enumerate(self._captured):
                 name = each.name
-                identities.append(identity_of(each.content, self._layers))
+                if private := self._template is not None and self._claim.private_identity(position, each):
+                    _warn_private(self._name, name, self._advice_on(name))
+                identities.append(private or identity_of(each.content, self._layers))
         except Unidentified as error:
             raise _Uncached(
-                f"`{name}` cannot be identified by its value ({error}). Name an attribute in `key`, like "
-                f"{{{name}.id}}, or list it in `ignore` if the result does not depend on it."
+                f"`{name}` cannot be identified by its value ({error}). {self._advice_on(name)}"
             ) from None
         return f"{self._shown_name}:{digest(','.join(identities))}"
+
+    def _advice_on(self, name: str) -> str:
+        if [*self._signature.parameters, *(each.name for each in self._captured)].count(name) > 1:
+            # Many decorators capture their own `self`. To ignore it would also ignore the program's.
+            return "Another decorator has a variable with this name too, so put `cached` below that decorator."
+        return (
+            f"Name an attribute in `key`, like {{{name}.id}}, or list it in `ignore` if the result does not depend "
+            "on it."
+        )
 
     def _filled_tags(self, variables: Mapping[str, Any]) -> Sequence[str]:
         """Returns the filled tags and the tags as written, because a program may invalidate either form."""
@@ -365,22 +360,6 @@ class CallKeys:
 
 
 _identity_of_code: Callable[[CodeType], str] = lru_cache(1_000)(identity_of)
-
-
-def _is_value(variable: Captured) -> bool:
-    """Returns True if the contents identify the variable in all processes, as for a tenant's name or a class."""
-    if not variable.content:
-        return False
-    value: Any = variable.content[0]
-    if callable(value):
-        return is_global(value, getattr(value, "__qualname__", ""))
-    if variable.is_assigned_by_user:
-        return False
-    hash_method: Any = type(value).__hash__
-    if hash_method is None:
-        # A class that defines `==` has no hash by default. Most such classes are records, such as a dataclass.
-        return not isinstance(value, Collection)
-    return hash_method is not object.__hash__ or isinstance(value, ModuleType)
 
 
 def _with_tag(tags: Sequence[str], tag: str) -> Sequence[str]:
@@ -406,10 +385,11 @@ def _warn(function_name: str, why: str) -> None:
 
 
 @lru_cache(1_000)
-def _warn_private(function_name: str, ignore: tuple[str, ...]) -> None:
+def _warn_private(function_name: str, variable: str, advice: str) -> None:
     logger.warning(
-        "The results of %s are not shared with other processes, because it captures objects that may differ there. "
-        "Name their attributes in `key`, or write ignore=%r if every process computes the same results.",
+        "The results of %s are not shared with other processes, because it or another decorator captures `%s`, which "
+        "may differ there. %s",
         function_name,
-        list(ignore),
+        variable,
+        advice,
     )

@@ -1,6 +1,13 @@
-"""Records which function of this process uses each key template, so that two functions never share a value."""
+"""Records which function of this process uses each key template, so that two functions never share a value.
 
+The first definition may capture objects whose contents cannot identify them: a connection has none, and a list of
+calls changes. Another process may have captured other objects, such as the connection of another tenant. So these
+objects get a *private* identity, which no other process has.
+"""
+
+import os
 import re
+import sys
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -10,6 +17,7 @@ from secrets import token_hex
 from typing import Any
 
 from .functions import Captured
+from .identities import is_value
 from .key_templates import SEPARATOR, KeyTemplate
 
 #: The values of a function outlive it. So this many of the newest claims stay after their functions are gone.
@@ -22,7 +30,7 @@ class Claim:
     def __init__(
         self, function_name: str, version: str, captured: Sequence[Captured], literals: tuple[str, ...], pattern: str
     ) -> None:
-        #: Identifies the captured objects. No other process has the same id, except a fork with the same objects.
+        #: No other process has this id.
         self.id = token_hex(16)
         self.function_name = function_name
         self.version = version
@@ -33,9 +41,12 @@ class Claim:
         #: The claims of other templates that may have the same text, such as `user:{name}` and `user:count`.
         self.rivals: set[weakref.ref[Claim]] = set()
 
-    def has_same(self, position: int, variable: Captured) -> bool:
-        """Returns True if the first definition has the same object at this position of its captured variables."""
-        return position < len(self._captured) and self._captured[position]() is _object_in(variable)
+    def private_identity(self, position: int, variable: Captured) -> str | None:
+        """Returns an identity if the variable still has the object that the first definition has at this position."""
+        is_same = position < len(self._captured) and self._captured[position]() is _object_in(variable)
+        if not is_same or (variable.content and not variable.is_state and is_value(variable.content[0])):
+            return None
+        return f"private {self.id}"
 
     def is_contested(self, key: str) -> bool:
         """Returns True if a call with another template can have this key too."""
@@ -80,7 +91,7 @@ def _may_overlap(one: tuple[str, ...], other: tuple[str, ...]) -> bool:
 
 
 def _object_in(variable: Captured) -> Any:
-    return next(iter(variable.content), variable.cell)
+    return variable.cell if variable.is_state else next(iter(variable.content), variable.cell)
 
 
 def _reference_to(value: Any) -> Callable[[], Any]:
@@ -90,3 +101,13 @@ def _reference_to(value: Any) -> Callable[[], Any]:
         # A dead reference must not look like the value None.
         return lambda: reference if (found := reference()) is None else found
     return lambda: value
+
+
+def _on_forked() -> None:
+    """Each child may put another tenant into an object that it has inherited."""
+    for each in [*_claims.values()]:
+        each.id = token_hex(16)
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_on_forked)

@@ -31,8 +31,8 @@ class Captured(NamedTuple):
 
     name: str
     cell: CellType
-    #: The function that captures the variable.
-    user: Any
+    #: True if the function that captures the variable also assigns it, such as a counter of calls.
+    is_state: bool = False
 
     @property
     def content(self) -> tuple[Any, ...]:
@@ -41,10 +41,6 @@ class Captured(NamedTuple):
             return (self.cell.cell_contents,)
         except ValueError:
             return ()
-
-    @property
-    def is_assigned_by_user(self) -> bool:
-        return self.name in _assigned_in(self.user.__code__)
 
 
 def unbound(function: Any) -> Unbound:
@@ -100,11 +96,11 @@ def hidden_by_wrappers(function: Any) -> list[Captured]:
     for wrapper, wrapped in pairwise(wrappers):
         if _is_transparent(wrapper):
             if isinstance(wrapped, MethodType | partial):
-                found.append(Captured("__wrapped__", CellType(wrapped), wrapper))
+                found.append(Captured("__wrapped__", CellType(wrapped)))
         elif isinstance(wrapper, FunctionType):
             defaults = zip(positional_names_of(wrapper)[::-1], (wrapper.__defaults__ or ())[::-1], strict=False)
             found += [
-                Captured(name, CellType(value), wrapper)
+                Captured(name, CellType(value))
                 for name, value in (*defaults, *(wrapper.__kwdefaults__ or {}).items())
                 if type(value) is not object and not any(value is each for each in layers_of(function))
             ]
@@ -115,7 +111,7 @@ def attributes_of_wrappers(function: Any) -> list[Captured]:
     """A decorator that is a class keeps in its attributes what another decorator would capture."""
     wrappers = [*_wrappers_of(function)]
     return [
-        Captured(name, CellType(value), type(wrapper).__call__)
+        Captured(name, CellType(value))
         for wrapper in wrappers[:-1]
         if isinstance(type(wrapper).__call__, FunctionType)
         for name, value in getattr(wrapper, "__dict__", {}).items()
@@ -126,7 +122,7 @@ def attributes_of_wrappers(function: Any) -> list[Captured]:
 def captured_by(layers: list[FunctionType]) -> list[Captured]:
     """Omits the references from one layer to the next, and the class that `super()` needs."""
     found = [
-        Captured(name, cell, layer)
+        Captured(name, cell, name in _assigned_in(layer.__code__))
         for layer in layers
         for name, cell in zip(layer.__code__.co_freevars, layer.__closure__ or (), strict=True)
         if name != "__class__"

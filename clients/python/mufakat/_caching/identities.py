@@ -7,11 +7,11 @@ That description is only hashed. It is never stored or loaded.
 
 import copyreg
 import sys
-from collections.abc import Iterable, Iterator, MappingView
+from collections.abc import Collection, Iterable, Iterator, MappingView
 from enum import Enum
 from functools import cached_property, reduce
 from hashlib import sha256
-from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, NoneType
+from types import BuiltinFunctionType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, NoneType
 from typing import Any
 
 from .functions import captured_by, layers_of, name_of
@@ -51,6 +51,20 @@ def identity_of(value: Any, callers: Iterable[FunctionType] = ()) -> str:
     except Exception as error:
         # An object's own methods describe it, and may raise any error.
         raise Unidentified(f"{type(error).__name__}: {error}") from error
+
+
+def is_value(value: Any) -> bool:
+    """Returns True if equal objects are interchangeable, such as strings, records, and global functions."""
+    # Only the type is inspected, because a proxy runs code for each attribute.
+    kind: Any = type(value)
+    if issubclass(kind, FunctionType | BuiltinFunctionType | type):
+        return _is_global(value, value.__qualname__)
+    if callable(value):
+        return False
+    if kind.__hash__ is None:
+        # A class that defines `==` has no hash by default. Most such classes are records, such as a dataclass.
+        return not issubclass(kind, Collection)
+    return kind.__hash__ is not object.__hash__ or issubclass(kind, ModuleType)
 
 
 class _Walk:
@@ -111,7 +125,7 @@ class _Walk:
 
 def _definition(value: Any) -> Iterable[Any]:
     """Describes a function or a class. If it is not global, its name does not tell it from others."""
-    if is_global(value, value.__qualname__):
+    if _is_global(value, value.__qualname__):
         return "global", name_of(value)
     if isinstance(value, type):
         return "class", name_of(value), value.__bases__, [*_members(value)]
@@ -153,7 +167,7 @@ def _state(value: Any) -> Iterable[Any]:
     reducer = copyreg.dispatch_table.get(kind)
     reduced = value.__reduce_ex__(_PROTOCOL) if reducer is None else reducer(value)
     if isinstance(reduced, str):
-        if not is_global(value, reduced):
+        if not _is_global(value, reduced):
             raise Unidentified(f"{reduced} is not a global name")
         return "object", getattr(value, "__module__", None), reduced
     # The fourth and fifth parts iterate over the items of a collection.
@@ -162,6 +176,6 @@ def _state(value: Any) -> Iterable[Any]:
     return "state", kind, attributes, *parts
 
 
-def is_global(value: Any, name: str) -> bool:
+def _is_global(value: Any, name: str) -> bool:
     module = sys.modules.get(getattr(value, "__module__", "builtins"))
     return reduce(lambda outer, part: getattr(outer, part, None), name.split("."), module) is value
