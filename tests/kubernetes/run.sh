@@ -41,7 +41,12 @@ next=$(build . "${version%%+*}+next")
 checkout=$work/released
 mkdir "$checkout"
 git archive "${release#*+}" | tar --extract --directory "$checkout"
-[ ! -e docker/wheels/pip.conf ] || make --silent --directory "$checkout" docker/wheels/pip.conf
+if [ -e docker/wheels/pip.conf ]; then
+  # The release's own Makefile may fetch wheels for another Python than that of our base image.
+  .venv/bin/python -m pip download --quiet --disable-pip-version-check --only-binary :all: --require-hashes \
+    --dest "$checkout/docker/wheels" --requirement "$checkout/release/requirements/run.txt"
+  cp docker/wheels/pip.conf "$checkout/docker/wheels/"
+fi
 released=$(build "$checkout" "$release")
 images=("$repository:$current" "$repository:$next" "$repository:$released")
 
