@@ -62,7 +62,7 @@ cover() { echo "$2" > "$state/covers/${1//\//_}" && mount --bind -o ro "$state/c
 seal() {
   hostname sandbox
   mount -t tmpfs tmpfs /run
-  for fixed in /opt /var/lib /var/log; do
+  for fixed in /var/lib /var/log; do
     mkdir -p "$state/root$fixed" && mount --bind "$state/root$fixed" "$fixed"
   done
   cover /etc/hosts "127.0.0.1 localhost"$'\n'"$address sandbox"
@@ -118,6 +118,8 @@ configure() {
 END
   cat > containerd.toml << END
 version = 2
+[plugins."io.containerd.internal.v1.opt"]
+path = "$state/opt"
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "mufakat-pause:test"
 restrict_oom_score_adj = true
