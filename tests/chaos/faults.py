@@ -134,7 +134,10 @@ class Faults:
         for number, node_id in enumerate(self._nodes.ids):
             while not await self._is_whole(number):
                 if time.monotonic() - began > RECOVERY_SECONDS_MAX:
-                    raise RuntimeError(f"{node_id} is not a ready voter {RECOVERY_SECONDS_MAX:.0f} s after the fault")
+                    status = await ask(self._nodes, number, "/status")
+                    raise RuntimeError(
+                        f"{node_id} is not a ready voter {RECOVERY_SECONDS_MAX:.0f} s after the fault: {status}"
+                    )
                 await asyncio.sleep(0.2)
         return time.monotonic() - began
 
