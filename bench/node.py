@@ -72,13 +72,14 @@ class Node:
         give_up = time.monotonic() + seconds_max
         while not is_ready(self.port, self.host):
             if (code := self.process.poll()) is not None:
-                raise ChildProcessError(self._describe(f"has exited with code {code}"))
+                raise ChildProcessError(self.describe(f"has exited with code {code}"))
             if time.monotonic() > give_up:
-                raise TimeoutError(self._describe("did not become ready in time"))
+                raise TimeoutError(self.describe("did not become ready in time"))
             # A node reports its readiness only on request.
             time.sleep(POLL_SECONDS)
 
-    def _describe(self, problem: str) -> str:
+    def describe(self, problem: str) -> str:
+        """Returns a sentence about the problem, and the end of the node's log."""
         lines = self.log.read_text("utf-8", "replace").splitlines() if self.log else []
         return "\n".join([f"The node at {self.host}:{self.port} {problem}.", *lines[-LOG_LINES_SHOWN:]])
 

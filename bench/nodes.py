@@ -93,6 +93,9 @@ class Nodes:
         numbers = range(len(self.ids)) if numbers is None else numbers
         wait_all_ready([self._nodes[number] for number in numbers], seconds_max)
 
+    def describe(self, number: int, problem: str) -> str:
+        return self._nodes[number].describe(problem)
+
     def signal(self, number: int, sent: signal.Signals) -> None:
         self._nodes[number].process.send_signal(sent)
 

@@ -131,13 +131,12 @@ class Faults:
 
     async def _recover(self) -> float:
         began = time.monotonic()
-        for number, node_id in enumerate(self._nodes.ids):
+        for number in range(len(self._nodes.ids)):
             while not await self._is_whole(number):
                 if time.monotonic() - began > RECOVERY_SECONDS_MAX:
                     status = await ask(self._nodes, number, "/status")
-                    raise RuntimeError(
-                        f"{node_id} is not a ready voter {RECOVERY_SECONDS_MAX:.0f} s after the fault: {status}"
-                    )
+                    problem = f"is not a ready voter {RECOVERY_SECONDS_MAX:.0f} s after the fault: {status}"
+                    raise RuntimeError(self._nodes.describe(number, problem))
                 await asyncio.sleep(0.2)
         return time.monotonic() - began
 

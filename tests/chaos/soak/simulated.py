@@ -46,6 +46,9 @@ class SimulatedNodes:
         self.ids = tuple(world.nodes)
         self.addresses = tuple((each.host.address, CLIENT_PORT) for each in world.nodes.values())
 
+    def describe(self, number: int, problem: str) -> str:
+        return f"{self.ids[number]} {problem}."
+
 
 class SimulatedFaults(Faults):
     """Replaces the faults that need a real process."""
