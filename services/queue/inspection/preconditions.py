@@ -23,10 +23,13 @@ from ..delivery.views import NO_EXCEPTION, exception_of
 from ..replicated.state import PLAIN, Queue
 from ..replicated.store import QueueStore
 
-_MARK = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})")
+_MARK = re.compile(r"^([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})$")
 
 #: Null is invalid in both, so that a client's missing value does not drop the precondition.
-AsOf = Annotated[str | UnsetType, Meta(description="the `mark` of an earlier `queue.stats`; spares later messages")]
+AsOf = Annotated[
+    Annotated[str, Meta(extra_json_schema={"pattern": _MARK.pattern})] | UnsetType,
+    Meta(description="the `mark` of an earlier `queue.stats`; spares later messages"),
+]
 Version = Annotated[str, Meta(min_length=1, max_length=64)]
 
 
