@@ -226,7 +226,8 @@ def test_producers_that_retry_do_not_starve_a_worker_of_another_node():
         return [await actions.redis(world, "n3", "RPOP", "jobs") for _ in range(5)]
 
     async def race():
-        await actions.redis(world, "n1", "RPUSH", "jobs", "x" * 522_000, *"abcde")
+        # Protected keys may use 7/8 of the limit, so no job of the producers fits.
+        await actions.redis(world, "n1", "RPUSH", "jobs", "x" * 915_000, *"abcde")
         work = asyncio.create_task(take_jobs())
         await asyncio.gather(work, *(produce(node, work) for node in ("n1", "n2") * 4))
 
