@@ -29,7 +29,7 @@ DISK_MARGINS = 1.5
 CERTIFICATE_SECONDS = 14 * 86_400.0
 #: Node clocks that differ by more than this are reported. The value allows for the latency of the responses.
 CLOCKS_SECONDS = 5.0
-#: A group is reported if it had this many elections within this time. A rolling restart causes fewer elections.
+#: A group is reported if it had this many elections within this time. Transfers of the leadership do not count.
 ELECTIONS_MANY = 5
 ELECTIONS_SECONDS = 600.0
 #: A limit is reported when the usage reaches this fraction of the limit.
@@ -559,12 +559,18 @@ def _elections(
 ) -> Iterator[Finding]:
     responses, sick = view.reports, _without(view.sick, view.sick_with("wrong_clock"))
     counts: dict[str, set[int]] = {}
+    # Each rolling restart transfers the leadership several times. Not every node can tell that from a lost leader.
+    transfers: set[tuple[str, int]] = set()
     for response in [each for each in elections.values() if isinstance(each, dict)]:
         since = response["now"] - ELECTIONS_SECONDS
         for group, known in response["groups"].items():
-            lately = {each["term"] for each in known["elections"] if each["began_at"] > since}
-            counts.setdefault(group, set()).update(lately)
-    for group, terms in counts.items():
+            for each in known["elections"]:
+                if any(step["step"] == "transfer" for step in each["steps"]):
+                    transfers.add((group, each["term"]))
+                elif each["began_at"] > since:
+                    counts.setdefault(group, set()).add(each["term"])
+    for group, counted in counts.items():
+        terms = {term for term in counted if (group, term) not in transfers}
         if len(terms) >= ELECTIONS_MANY and group not in partitioned:
             what = f"`{group}` had {len(terms)} elections in the last {seconds(ELECTIONS_SECONDS)}."
             why = "A node or the network is overloaded, or nodes are crashing."
@@ -575,7 +581,7 @@ def _elections(
             elif causes := [each.id for each in view.members(group) if each.id in sick]:
                 why = f"The sickness of {', '.join(causes)} is a likely cause."
             elif any(report.partitions_allowed for report in responses.values()):
-                why += " Requested partitions and transfers also cause elections."
+                why += " Requested partitions also cause elections."
             yield Finding(what, f"{why} See `mufakat watch`.")
 
 

@@ -25,8 +25,9 @@ def sick(node: str, cause: Cause) -> dict[str, dict[str, str]]:
     return {node: {name: getattr(found, name) for name in ("cause", "problem", "evidence", "advice")}}
 
 
-def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
-    return {"now": now, "groups": {"lock": {"elections": [{"term": each, "began_at": now} for each in range(count)]}}}
+def elections(now: float = 1_000.0, count: int = 1, first_step: str = "leader_lost") -> dict[str, Any]:
+    held = [{"term": each, "began_at": now, "steps": [{"step": first_step}]} for each in range(count)]
+    return {"now": now, "groups": {"lock": {"elections": held}}}
 
 
 AWAY = "does not respond"

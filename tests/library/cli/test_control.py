@@ -274,4 +274,10 @@ def test_doctor_reports_a_partition_that_waits_for_a_write():
 def test_doctor_names_experiments_as_a_cause_of_elections_if_partitions_are_allowed():
     (found,) = findings_of(dict.fromkeys(NODES, NEW), {"a": elections(count=ELECTIONS_MANY)}, [], LOCAL, ("lock",))
 
-    assert "Requested partitions and transfers also cause elections." in found.advice
+    assert "Requested partitions also cause elections." in found.advice
+
+
+def test_doctor_does_not_count_an_election_that_any_node_knows_as_a_transfer():
+    seen = {"a": elections(count=ELECTIONS_MANY), "b": elections(count=1, first_step="transfer")}
+
+    assert [] == findings_of(dict.fromkeys(NODES, NEW), seen, [], LOCAL, ("lock",))
