@@ -54,6 +54,11 @@ class Plan:
         """The folder of the suites that have passed. Each is a file, so that several runs can add them at once."""
         return self.root / "dist" / f"{self.version}-passed"
 
+    @property
+    def failed(self) -> Path:
+        """The folder for the logs of the suites that have failed."""
+        return self.root / "dist" / f"{self.version}-failed"
+
 
 def plan_release(root: Path, version: str, *, is_rehearsal: bool) -> Plan:
     """Checks the version and the repository. Raises ReleaseError if they do not allow a release."""

@@ -18,6 +18,8 @@ from release.repository import Plan
 SOAK, GATE = "soak", ".ci/run"
 #: No package or image runs the files at these paths.
 NOT_SHIPPED = ("tests", "bench", "docs", ".github", "README.md", "CHANGELOG.md")
+#: The logs, counts and charts of the suites, in the folder `build` of the temporary clone.
+LOGS = ("*.json", "*/*.json", "*/*.log", "*/*.png", "*/*/*.log")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +56,7 @@ def run_suites(plan: Plan, source: Path, base: str, names: Sequence[str] = ()) -
                 # One run should reveal all failures.
                 print(error, flush=True)
                 failed.append(suite.name)
+                _keep_logs(source, plan.failed)
                 continue
             minutes, date = (time.monotonic() - began) / 60, time.strftime("%Y-%m-%d")
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -63,6 +66,15 @@ def run_suites(plan: Plan, source: Path, base: str, names: Sequence[str] = ()) -
     if failed:
         raise ReleaseError(f"These suites failed: {', '.join(failed)}. The same command resumes with them.")
     return results
+
+
+def _keep_logs(source: Path, folder: Path) -> None:
+    """A failure on real nodes may never happen again, and the clone is about to be deleted."""
+    build = source / "build"
+    for log in (each for pattern in LOGS for each in build.glob(pattern)):
+        copy = folder / log.relative_to(build)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        log.copy(copy)
 
 
 def _select(suites: list[Suite], names: Sequence[str]) -> list[Suite]:

@@ -117,6 +117,15 @@ def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
     assert Version("90.10.0") < Version(commit(clone, int(time.time()) + 60)) < Version("90.10.1")
 
 
+def test_the_logs_of_a_failed_suite_outlast_the_temporary_clone(clone, monkeypatch):
+    use_suites(monkeypatch, 'mkdir -p build/$0/run; echo "$0 ran" > build/$0/run/node1.log; [ "$0" != two ]')
+
+    with pytest.raises(ReleaseError, match=r"suites failed: two\."):
+        steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
+
+    assert "two ran\n" == (clone / "dist/91.0.0-failed/two/run/node1.log").read_text()
+
+
 def test_a_shallow_clone_without_tags_reports_the_new_version(clone, tmp_path_factory):
     steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
     copy = tmp_path_factory.mktemp("copy")
