@@ -6,6 +6,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -107,6 +108,12 @@ class Namespace:
             return counts == {count} and status["observedGeneration"] == found["metadata"]["generation"]
 
         wait_for(is_ready, f"{name} has {count} ready pods")
+
+    def wait_for_name(self, pod):
+        """A restarted pod is ready while the name server still caches its old address."""
+        name, address = f"{pod}.mufakat-peers.{self.name}.svc", self.get("pod", pod)["status"]["podIP"]
+        look_up = partial(self.kubectl, "exec", pod, "--", "getent", "hosts", name, code=None)
+        wait_for(lambda: address in look_up().split(), f"{name} has the address {address}")
 
     def voters(self, pod="mufakat-0"):
         """Returns the ids of the voters by group, after checking that there is no learner."""
