@@ -21,7 +21,8 @@ def test_states_are_explained_and_the_copy_of_a_dead_node_is_marked(page, site):
     legend = page.get_by_role("list", name="Legend").get_by_role("listitem")
     states = page.locator("table.grid .mesi")
     expect(states).to_have_text(["I", "I", "M"])
-    expect(legend).to_contain_text(["M modified: the only", "E exclusive: the only", "S shared: ", "I invalid: no"])
+    texts = ["M modified: this node wrote", "E exclusive: this node read", "S shared: several", "I invalid: a read"]
+    expect(legend).to_contain_text(texts)
 
     kill_nodes(site.surroundings, ("cache3",))
     try:
