@@ -139,6 +139,7 @@ class CallKeys:
         self._named_captured = [each for each in captured if each.name in covered]
         #: The further variables that identify a call.
         self._captured = [each for each in captured if each.name not in ignore and each.name not in covered]
+        self._variables = (*parameters, *(each.name for each in self._captured))
         version = digest(ascii((self._name, code, key, self._paths)))
         self._is_bare = self._may_be_written = False
         if self._template is not None:
@@ -334,22 +335,13 @@ class CallKeys:
             for position, each in enumerate(self._captured):
                 name = each.name
                 if private := self._template is not None and self._claim.private_identity(position, each):
-                    _warn_private(self._name, name, self._advice_on(name))
+                    _warn_private(self._name, name, self._variables)
                 identities.append(private or identity_of(each.content, self._layers))
         except Unidentified as error:
             raise _Uncached(
-                f"`{name}` cannot be identified by its value ({error}). {self._advice_on(name)}"
+                f"`{name}` cannot be identified by its value ({error}). {_advice_on(name, self._variables)}"
             ) from None
         return f"{self._shown_name}:{digest(','.join(identities))}"
-
-    def _advice_on(self, name: str) -> str:
-        if [*self._signature.parameters, *(each.name for each in self._captured)].count(name) > 1:
-            # Many decorators capture their own `self`. To ignore it would also ignore the program's.
-            return "Another decorator has a variable with this name too, so put `cached` below that decorator."
-        return (
-            f"Name an attribute in `key`, like {{{name}.id}}, or list it in `ignore` if the result does not depend "
-            "on it."
-        )
 
     def _filled_tags(self, variables: Mapping[str, Any]) -> Sequence[str]:
         """Returns the filled tags and the tags as written, because a program may invalidate either form."""
@@ -378,6 +370,15 @@ def _is_name(text: str) -> bool:
     return not _find_control(text) and 0 < len(text.encode()) <= TAG_BYTES_MAX
 
 
+def _advice_on(name: str, variables: Sequence[str]) -> str:
+    if variables.count(name) > 1:
+        # Many decorators capture their own `self`. To ignore it would also ignore the program's.
+        return "Another decorator has a variable with this name too, so put `cached` below that decorator."
+    return (
+        f"Name an attribute in `key`, like {{{name}.id}}, or list it in `ignore` if the result does not depend on it."
+    )
+
+
 @lru_cache(1_000)
 def _warn(function_name: str, why: str) -> None:
     """Logs each reason once, even if the function is defined again for each request."""
@@ -385,11 +386,11 @@ def _warn(function_name: str, why: str) -> None:
 
 
 @lru_cache(1_000)
-def _warn_private(function_name: str, variable: str, advice: str) -> None:
+def _warn_private(function_name: str, variable: str, variables: tuple[str, ...]) -> None:
     logger.warning(
         "The results of %s are not shared with other processes, because it or another decorator captures `%s`, which "
         "may differ there. %s",
         function_name,
         variable,
-        advice,
+        _advice_on(variable, variables),
     )
