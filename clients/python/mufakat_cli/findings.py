@@ -560,17 +560,17 @@ def _elections(
     responses, sick = view.reports, _without(view.sick, view.sick_with("wrong_clock"))
     counts: dict[str, set[int]] = {}
     # Each rolling restart transfers the leadership several times. Not every node can tell that from a lost leader.
-    transfers: set[tuple[str, int]] = set()
+    transfers: dict[str, set[int]] = {}
     for response in [each for each in elections.values() if isinstance(each, dict)]:
         since = response["now"] - ELECTIONS_SECONDS
         for group, known in response["groups"].items():
             for each in known["elections"]:
                 if any(step["step"] == "transfer" for step in each["steps"]):
-                    transfers.add((group, each["term"]))
+                    transfers.setdefault(group, set()).add(each["term"])
                 elif each["began_at"] > since:
                     counts.setdefault(group, set()).add(each["term"])
     for group, counted in counts.items():
-        terms = {term for term in counted if (group, term) not in transfers}
+        terms = counted.difference(transfers.get(group, ()))
         if len(terms) >= ELECTIONS_MANY and group not in partitioned:
             what = f"`{group}` had {len(terms)} elections in the last {seconds(ELECTIONS_SECONDS)}."
             why = "A node or the network is overloaded, or nodes are crashing."
