@@ -88,6 +88,32 @@ async def test_tag_invalidates_and_counts_each_value_once(other, key, count):
     assert [2, (200, 201)] == [await other.cache().invalidate(f"{key}0"), await shop.both(key)]
 
 
+@pytest.mark.parametrize("template", [None, ":price:{id}", ":price:{tenant}:{id}"], ids=["no", "id", "all"])
+async def test_tag_is_filled_with_a_captured_variable(other, key, template):
+    cache, prices = other.cache(prefix=key), {"ann": 1, "ben": 2}
+
+    def price_of(tenant):
+        @cache.cached(key=template, tags=[key + "{tenant}:{id}"], ignore=["prices"], required=True)
+        async def price(id: int) -> int:
+            return prices[tenant]
+
+        return price
+
+    ann, ben = price_of("ann"), price_of("ben")
+    assert [1, 2] == [await ann(7), await ben(7)]
+    prices.update(ann=10, ben=20)
+
+    assert 1 == await cache.invalidate(f"{key}ann:7")
+
+    assert [10, 2] == [await ann(7), await ben(7)]
+
+
+async def test_tag_that_names_no_variable_of_the_function_is_reported(other, key, caplog):
+    other.cache().cached(tags=[key + "{tenant}", "{a b}", "{"])(lambda id: id)
+
+    assert [f"The tag '{key}{{tenant}}' is not filled"] == [each.partition(",")[0] for each in caplog.messages]
+
+
 async def test_value_that_cannot_get_its_key_tag_is_not_cached(other, key, caplog):
     shop = Shop(other.cache(), tags=[f"{key}{number}" for number in range(16)])
     await shop.both(key)

@@ -45,6 +45,21 @@ class Secret:
         return self.text
 
 
+class Row:
+    """The text of each instance has its address."""
+
+
+class Timed:
+    """A decorator that is a class."""
+
+    def __init__(self, function):
+        update_wrapper(self, function)
+        self.function, self.tenant = function, "of the decorator"
+
+    def __call__(self, *args):
+        return self.function(*args)
+
+
 def price(a: Any, b: Any = 2) -> None:
     """A function whose name appears in the expected keys."""
 
@@ -240,7 +255,13 @@ def test_what_a_wrapper_hides_counts_as_an_argument():
     def method(number):
         return cache(Secret(number).__eq__)
 
-    for make in (scaled, method):
+    def timed_method(number):
+        return Timed(Secret(number).reveal)
+
+    def timed_partial(number):
+        return Timed(update_wrapper(partial(price, b=number), price))
+
+    for make in (scaled, method, timed_method, timed_partial):
         first, same, second = (name_of(keys_of(make(each)), 1) for each in (1, 1, 2))
         assert first == same != second
 
@@ -575,6 +596,41 @@ def test_counter_that_the_function_assigns_does_not_change_its_key():
     assert None is not before == name_of(keys, 7)
 
 
+def test_variable_that_the_function_sets_to_a_default_counts():
+    tenant = "ann"
+
+    def load(a):
+        nonlocal tenant
+        tenant = tenant or "default"
+
+    keys = keys_of(load, "report:{a}")
+    before = name_of(keys, 7)
+    tenant = "ben"
+
+    assert 2 == len({before, name_of(keys, 7)} - {None})
+
+
+def guarded(function, tenant):
+    return wraps(function)(lambda a: (tenant, function(a)))
+
+
+@pytest.mark.parametrize("decorate", [Timed, partial(guarded, tenant="of the decorator")])
+def test_template_names_the_variable_of_the_function_and_not_of_a_decorator(decorate):
+    keys = [keys_of(decorate(closure(name)), "of:{tenant}:{a}").key_of((7,), {}) for name in ("ann", "ben")]
+
+    assert ["of:ann:7", "of:ben:7"] == [each.source.key for each in keys]
+    assert keys[0].name != keys[1].name
+
+
+@pytest.mark.parametrize(
+    ("template", "ignore"), [("of:{tenant}:{a}", []), ("any:{a}", ["tenant"]), (None, ["tenant"])]
+)
+def test_variable_of_a_decorator_counts_although_another_with_its_name_is_named_or_ignored(template, ignore):
+    names = {name_of(keys_of(guarded(closure("ann"), each), template, ignore=ignore), 7) for each in ("x", "y")}
+
+    assert 2 == len(names - {None})
+
+
 def test_captured_proxy_is_not_asked_for_attributes():
     class Proxy:
         def __call__(self): ...
@@ -587,9 +643,6 @@ def test_captured_proxy_is_not_asked_for_attributes():
 
 @pytest.mark.parametrize("template", [None, "report:{a}"])
 def test_warning_does_not_advise_to_ignore_a_name_that_two_variables_have(template, caplog):
-    def guarded(function, tenant):
-        return wraps(function)(lambda a: (tenant, function(a)))
-
     call_keys._warn_private.cache_clear()
     name_of(keys_of(guarded(closure("ann"), threading.Lock()), template), 7)
 
@@ -602,25 +655,27 @@ def test_template_accepts_a_method_behind_lru_cache():
     assert None is not first != second
 
 
-async def test_invalidation_reaches_the_private_results_of_another_process(other, key):
+@pytest.mark.parametrize("new_id", [lambda: 7, Row], ids=["same-text", "other-text"])
+async def test_invalidation_reaches_the_private_results_of_another_process(other, key, new_id):
     def start_process(rows):
         claims._claims.clear()
 
         @other.cache(prefix=key).cached(key=":{id}", required=True)
-        async def load(id: int) -> str:
-            return rows[id]
+        async def load(id) -> str:
+            return rows[7]
 
         return load
 
     rows = {7: "ann"}
     first, second = start_process(rows), start_process({7: "ben"})
-    assert ["ann", "ben"] == [await first(7), await second(7)]
+    id, equal_id = new_id(), new_id()
+    assert ["ann", "ben"] == [await first(id), await second(equal_id)]
     rows[7] = "anna"
-    assert "ann" == await first(7)
+    assert "ann" == await first(id)
 
-    await second.invalidate(7)
+    await second.invalidate(equal_id)
 
-    assert "anna" == await first(7)
+    assert "anna" == await first(id)
 
 
 def test_key_that_two_templates_can_have_is_ambiguous():

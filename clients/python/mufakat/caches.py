@@ -410,7 +410,8 @@ class Cache:
 
     async def _invalidate_call(self, invalidation: Invalidation) -> bool:
         found = [await self.delete(key) for key in invalidation.keys]
-        return (invalidation.tag is not None and await self.invalidate(invalidation.tag) > 0) or any(found)
+        counts = [await self.invalidate(tag) for tag in invalidation.tags]
+        return any(found) or any(counts)
 
     async def watch(self, key: str | None = None, *, since: str | None = None) -> AsyncGenerator[Change]:
         """Yields future changes of one key, or of all keys under the prefix::

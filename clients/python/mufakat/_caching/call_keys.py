@@ -16,6 +16,9 @@ function therefore also says which arguments the call has passed, and how.
 A function with a template may capture objects that no other process can compare. Its keys are then private to the
 process (`claims`).
 
+Equal values can have different texts, such as a set in two processes. A call with such a value also has a tag that
+identifies its arguments, so that the function's `invalidate` finds it.
+
 A template without any text or prefix, such as "{id}", is never used as written.
 """
 
@@ -34,7 +37,6 @@ from .._annotations import signature_of
 from .cached_call import SourceKey
 from .claims import claim
 from .functions import (
-    Captured,
     attributes_of_wrappers,
     captured_by,
     hidden_by_wrappers,
@@ -70,10 +72,10 @@ class CallKey(Struct, frozen=True):
 
 
 class Invalidation(NamedTuple):
-    """The keys to delete, without the prefix, and the tag to invalidate."""
+    """The keys to delete, without the prefix, and the tags to invalidate."""
 
     keys: Sequence[str] = ()
-    tag: str | None = None
+    tags: Sequence[str] = ()
 
 
 class _Uncached(Exception):
@@ -114,8 +116,6 @@ class CallKeys:
         is_method = outer.isidentifier() and next(iter(parameters), "") in ("self", "cls")
         #: The class in which a method is defined, or "".
         self._class_name = outer if is_method else ""
-        self._tags = tuple(tags)
-        self._tag_templates = [*filter(self._is_template, self._tags)]
 
         def annotation_of(name: str) -> Any:
             return resolved(parameters[name].annotation, function) if name in parameters else Any
@@ -123,8 +123,14 @@ class CallKeys:
         self._template = None if key is None else KeyTemplate(key, annotation_of)
         fields = [] if self._template is None else self._template.fields
         named = {each.variable for each in fields}
-        captured = captured_by(self._layers) + attributes_of_wrappers(function) + hidden_by_wrappers(function)
-        self._check_names(key, named, ignore, captured)
+        captured = hidden_by_wrappers(function) + attributes_of_wrappers(function) + captured_by(self._layers)
+        #: The name of each variable. Another decorator may have a variable with the same name.
+        self._variables = (*parameters, *(each.name for each in captured))
+        # A name means the parameter, or else the innermost variable, because only these are the program's own.
+        by_name = {each.name: each for each in captured if each.name not in parameters}
+        self._check_names(key, named, ignore)
+        self._tags = tuple(tags)
+        self._tag_templates = [*filter(self._is_template, self._tags)]
         self._is_decorated = is_decorated(function)
         if self._is_decorated:
             self._check_positions(ignore)
@@ -135,11 +141,11 @@ class CallKeys:
         #: The needed parameters whose default another decorator may replace.
         self._uncertain = optional.intersection(self._needed) if self._is_decorated else set()
         self._ignored = frozenset(ignore)
-        covered = named.difference(parameters)
-        self._named_captured = [each for each in captured if each.name in covered]
+        shown = named.union(field.variable for tag in self._tag_templates for field in fields_in(tag))
+        self._shown_captured = [each for name, each in by_name.items() if name in shown]
+        covered = {id(each.cell) for name, each in by_name.items() if name in named or name in ignore}
         #: The further variables that identify a call.
-        self._captured = [each for each in captured if each.name not in ignore and each.name not in covered]
-        self._variables = (*parameters, *(each.name for each in self._captured))
+        self._captured = [each for each in captured if id(each.cell) not in covered]
         version = digest(ascii((self._name, code, key, self._paths)))
         self._is_bare = self._may_be_written = False
         if self._template is not None:
@@ -150,11 +156,8 @@ class CallKeys:
 
     # Definition
 
-    def _check_names(
-        self, key: str | None, named: set[str], ignore: Sequence[str], captured: Sequence[Captured]
-    ) -> None:
-        parameters = self._signature.parameters
-        known = [*parameters, *(each.name for each in captured)]
+    def _check_names(self, key: str | None, named: set[str], ignore: Sequence[str]) -> None:
+        parameters, known = self._signature.parameters, self._variables
         for name in sorted(named.difference(known)):
             available = ", ".join(f"{{{each}}}" for each in known) or "none"
             raise ValueError(
@@ -204,11 +207,15 @@ class CallKeys:
         self._may_be_written = not self._is_bare and not self._captured and first.version == version
 
     def _is_template(self, tag: str) -> bool:
-        """Returns True if the tag has placeholders, and each names an argument. Any other tag is plain text."""
-        with suppress(ValueError):
-            found = fields_in(tag)
-            return bool(found) and all(each.variable in self._signature.parameters for each in found)
-        return False
+        """Returns True if the tag has placeholders, and each names a variable. Any other tag is plain text."""
+        try:
+            names = [each.variable for each in fields_in(tag)]
+        except ValueError:
+            return False
+        unknown = [each for each in names if each not in self._variables]
+        for name in filter(str.isidentifier, unknown):
+            _warn_unfilled(self._name, tag, name)
+        return bool(names) and not unknown
 
     # Calls
 
@@ -220,14 +227,18 @@ class CallKeys:
                 variables = dict(zip(self._positions, args, strict=True))
             else:
                 variables = self._bind_call(args, options)
+            self._add_captured(variables)
             tags = self._filled_tags(variables) if self._tag_templates else self._tags
             if self._template is None:
-                call = self._call_name(variables)
+                call = self._call_name(self._arguments_in(variables) + self._captured_identities())
                 return CallKey(f"{call}:{self._version_of(args, options)}", _with_tag(tags, self._prefix + call))
-            text = self._filled(self._template, variables)
+            text = self._template.fill(variables)
             if self._is_written(self._template, variables, text) and not self._omits_uncertain(args, options):
                 return CallKey(text, tags)
-            name = f"{self._call_name(variables)}:{self._version_of(args, options)}"
+            arguments = self._arguments_in(variables)
+            if not self._template.has_stable_text(variables):
+                tags = _with_tag(tags, self._prefix + self._call_name(arguments))
+            name = f"{self._call_name(arguments + self._captured_identities())}:{self._version_of(args, options)}"
             source = self._sources.get(name) or self._sources.setdefault(name, SourceKey(self._prefix + text))
             return CallKey(name, _with_tag(tags, source.tag), source)
         except Exception as error:
@@ -257,22 +268,23 @@ class CallKeys:
         """
         variables = self._bind(self._signature.bind_partial, args, options)
         self._check_invalidated((*self._bound_args, *args), variables)
-        text = "" if self._template is None else self._filled(self._template, variables)
-        is_written = self._template is not None and self._is_written(self._template, variables, text)
-        if is_written and not self._omits_uncertain(args, options):
-            return Invalidation([text])
-        try:
-            calls = [self._call_name(variables)]
-        except _Uncached:
-            calls = []
+        self._add_captured(variables)
+        tags = []
+        # A call that cannot be identified has no value under a generated key.
         if self._template is None:
-            return Invalidation(tag=self._prefix + calls[0] if calls else None)
-        # The key tag is not enough, because equal objects can have different texts. And another process may use the
-        # key as written.
-        keys = [f"{each}:{self._version_of(args, options)}" for each in calls]
-        if not self._is_bare and _is_name(self._prefix + text):
-            keys.append(text)
-        return Invalidation(keys, SourceKey(self._prefix + text).tag)
+            with suppress(_Uncached):
+                call = self._call_name(self._arguments_in(variables) + self._captured_identities())
+                tags.append(self._prefix + call)
+            return Invalidation(tags=tags)
+        text = self._template.fill(variables)
+        if self._is_written(self._template, variables, text) and not self._omits_uncertain(args, options):
+            return Invalidation([text])
+        if not self._template.has_stable_text(variables):
+            with suppress(_Uncached):
+                tags.append(self._prefix + self._call_name(self._arguments_in(variables)))
+        # Another process may use the key as written.
+        keys = [text] if not self._is_bare and _is_name(self._prefix + text) else []
+        return Invalidation(keys, [*tags, SourceKey(self._prefix + text).tag])
 
     def _bind_call(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> dict[str, Any]:
         try:
@@ -299,11 +311,10 @@ class CallKeys:
             if name not in variables:
                 raise TypeError(f"`{method}.invalidate` needs the argument `{name}`, which is part of the key.")
 
-    def _filled(self, template: KeyTemplate, variables: dict[str, Any]) -> str:
-        """Adds the captured variables that the template names to `variables`, and fills the template."""
-        for each in self._named_captured:
+    def _add_captured(self, variables: dict[str, Any]) -> None:
+        """Adds the captured variables that the template or a tag names."""
+        for each in self._shown_captured:
             variables[each.name] = each.cell.cell_contents
-        return template.fill(variables)
 
     def _is_written(self, template: KeyTemplate, variables: Mapping[str, Any], text: str) -> bool:
         return (
@@ -324,24 +335,32 @@ class CallKeys:
         keywords = sorted({*self._bound_options, *options} - self._ignored)
         return digest(ascii((self._version, len(self._bound_args) + len(args), keywords)))[:VERSION_DIGITS]
 
-    def _call_name(self, variables: Mapping[str, Any]) -> str:
-        """Returns the generated key without its version."""
-        identities, name = [self._name], ""
+    def _call_name(self, identities: Sequence[str]) -> str:
+        """Returns a generated key without its version."""
+        return f"{self._shown_name}:{digest(','.join((self._name, *identities)))}"
+
+    def _arguments_in(self, variables: Mapping[str, Any]) -> list[str]:
+        identities = []
+        for path in self._paths:
+            value = value_at(path, variables)
+            is_omitted = path in self._markers and value is self._markers[path]
+            identities.append("omitted" if is_omitted else self._identity_of(path, value))
+        return identities
+
+    def _captured_identities(self) -> list[str]:
+        identities = []
+        for position, each in enumerate(self._captured):
+            if private := self._template is not None and self._claim.private_identity(position, each):
+                _warn_private(self._name, each.name, self._variables)
+            identities.append(private or self._identity_of(each.name, each.content))
+        return identities
+
+    def _identity_of(self, name: str, value: Any) -> str:
         try:
-            for name in self._paths:
-                value = value_at(name, variables)
-                is_omitted = name in self._markers and value is self._markers[name]
-                identities.append("omitted" if is_omitted else identity_of(value, self._layers))
-            for position, each in enumerate(self._captured):
-                name = each.name
-                if private := self._template is not None and self._claim.private_identity(position, each):
-                    _warn_private(self._name, name, self._variables)
-                identities.append(private or identity_of(each.content, self._layers))
+            return identity_of(value, self._layers)
         except Unidentified as error:
-            raise _Uncached(
-                f"`{name}` cannot be identified by its value ({error}). {_advice_on(name, self._variables)}"
-            ) from None
-        return f"{self._shown_name}:{digest(','.join(identities))}"
+            advice = _advice_on(name, self._variables)
+            raise _Uncached(f"`{name}` cannot be identified by its value ({error}). {advice}") from None
 
     def _filled_tags(self, variables: Mapping[str, Any]) -> Sequence[str]:
         """Returns the filled tags and the tags as written, because a program may invalidate either form."""
@@ -361,7 +380,8 @@ def _with_tag(tags: Sequence[str], tag: str) -> Sequence[str]:
 def _checked_tags(tags: Sequence[str]) -> Sequence[str]:
     if len(tags) > TAGS_MAX:
         raise _Uncached(
-            f"it has more than {TAGS_MAX} tags. A tag with placeholders counts twice, and a generated key adds one."
+            f"it has more than {TAGS_MAX} tags. A tag with placeholders counts twice, and a generated key adds "
+            "up to two."
         )
     return tags
 
@@ -372,7 +392,7 @@ def _is_name(text: str) -> bool:
 
 def _advice_on(name: str, variables: Sequence[str]) -> str:
     if variables.count(name) > 1:
-        # Many decorators capture their own `self`. To ignore it would also ignore the program's.
+        # Many decorators capture their own `self`. In `key` and `ignore`, that name means the program's.
         return "Another decorator has a variable with this name too, so put `cached` below that decorator."
     return (
         f"Name an attribute in `key`, like {{{name}.id}}, or list it in `ignore` if the result does not depend on it."
@@ -383,6 +403,11 @@ def _advice_on(name: str, variables: Sequence[str]) -> str:
 def _warn(function_name: str, why: str) -> None:
     """Logs each reason once, even if the function is defined again for each request."""
     logger.warning("A call of %s is not cached: %s", function_name, why)
+
+
+@lru_cache(1_000)
+def _warn_unfilled(function_name: str, tag: str, variable: str) -> None:
+    logger.warning("The tag %r is not filled, because %s does not use a variable `%s`.", tag, function_name, variable)
 
 
 @lru_cache(1_000)

@@ -44,7 +44,7 @@ class Claim:
     def private_identity(self, position: int, variable: Captured) -> str | None:
         """Returns an identity if the variable still has the object that the first definition has at this position."""
         is_same = position < len(self._captured) and self._captured[position]() is _object_in(variable)
-        if not is_same or (variable.content and not variable.is_state and is_value(variable.content[0])):
+        if not is_same or (variable.content and not variable.is_counter and is_value(variable.content[0])):
             return None
         return f"private {self.id}"
 
@@ -91,7 +91,7 @@ def _may_overlap(one: tuple[str, ...], other: tuple[str, ...]) -> bool:
 
 
 def _object_in(variable: Captured) -> Any:
-    return variable.cell if variable.is_state else next(iter(variable.content), variable.cell)
+    return variable.cell if variable.is_counter else next(iter(variable.content), variable.cell)
 
 
 def _reference_to(value: Any) -> Callable[[], Any]:

@@ -31,8 +31,8 @@ class Captured(NamedTuple):
 
     name: str
     cell: CellType
-    #: True if the function that captures the variable also assigns it, such as a counter of calls.
-    is_state: bool = False
+    #: True if the function that captures the variable changes it with `+=` or `-=`, as for a counter of calls.
+    is_counter: bool = False
 
     @property
     def content(self) -> tuple[Any, ...]:
@@ -94,10 +94,10 @@ def hidden_by_wrappers(function: Any) -> list[Captured]:
     wrappers = [*_wrappers_of(function)]
     found = []
     for wrapper, wrapped in pairwise(wrappers):
-        if _is_transparent(wrapper):
-            if isinstance(wrapped, MethodType | partial):
+        if _is_transparent(wrapper) or not isinstance(wrapper, FunctionType):
+            if unbound(wrapped).function is not wrapped:
                 found.append(Captured("__wrapped__", CellType(wrapped)))
-        elif isinstance(wrapper, FunctionType):
+        else:
             defaults = zip(positional_names_of(wrapper)[::-1], (wrapper.__defaults__ or ())[::-1], strict=False)
             found += [
                 Captured(name, CellType(value))
@@ -122,7 +122,7 @@ def attributes_of_wrappers(function: Any) -> list[Captured]:
 def captured_by(layers: list[FunctionType]) -> list[Captured]:
     """Omits the references from one layer to the next, and the class that `super()` needs."""
     found = [
-        Captured(name, cell, name in _assigned_in(layer.__code__))
+        Captured(name, cell, name in _counters_in(layer.__code__))
         for layer in layers
         for name, cell in zip(layer.__code__.co_freevars, layer.__closure__ or (), strict=True)
         if name != "__class__"
@@ -131,8 +131,12 @@ def captured_by(layers: list[FunctionType]) -> list[Captured]:
 
 
 @lru_cache(1_000)
-def _assigned_in(code: CodeType) -> frozenset[str]:
-    return frozenset(each.argval for each in dis.get_instructions(code) if each.opname == "STORE_DEREF")
+def _counters_in(code: CodeType) -> frozenset[str]:
+    return frozenset(
+        each.argval
+        for before, each in pairwise(dis.get_instructions(code))
+        if each.opname == "STORE_DEREF" and before.argrepr in ("+=", "-=")
+    )
 
 
 def name_of(definition: Any) -> str:

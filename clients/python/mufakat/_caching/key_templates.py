@@ -90,6 +90,11 @@ class KeyTemplate:
                 return False
         return self._is_separated
 
+    def has_stable_text(self, variables: Mapping[str, Any]) -> bool:
+        """Returns True if equal values have the same text in each process. A set or a default `repr` does not."""
+        values = (value_at(each.path, variables) for each in self.fields)
+        return all(value is None or type(value) in _EXACT_TYPES for value in values)
+
     @property
     def pattern(self) -> str:
         """A regular expression that matches the text of each ordinary call."""
