@@ -631,6 +631,12 @@ def test_variable_of_a_decorator_counts_although_another_with_its_name_is_named_
     assert 2 == len(names - {None})
 
 
+def test_ignored_object_is_also_ignored_in_a_decorator():
+    tenant = threading.Lock()
+
+    assert "any:7" == shown(keys_of(guarded(closure(tenant), tenant), "any:{a}", ignore=["tenant"]), 7)
+
+
 def test_captured_proxy_is_not_asked_for_attributes():
     class Proxy:
         def __call__(self): ...

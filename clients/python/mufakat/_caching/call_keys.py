@@ -143,9 +143,15 @@ class CallKeys:
         self._ignored = frozenset(ignore)
         shown = named.union(field.variable for tag in self._tag_templates for field in fields_in(tag))
         self._shown_captured = [each for name, each in by_name.items() if name in shown]
-        covered = {id(each.cell) for name, each in by_name.items() if name in named or name in ignore}
+        covered = {id(each.cell) for name, each in by_name.items() if name in named}
+        ignored = {(name, *map(id, each.content)) for name, each in by_name.items() if name in ignore}
         #: The further variables that identify a call.
-        self._captured = [each for each in captured if id(each.cell) not in covered]
+        self._captured = [
+            each
+            for each in captured
+            # A decorator may have got the ignored object too, as in `@transactional(db)`.
+            if id(each.cell) not in covered and (each.name, *map(id, each.content)) not in ignored
+        ]
         version = digest(ascii((self._name, code, key, self._paths)))
         self._is_bare = self._may_be_written = False
         if self._template is not None:
