@@ -253,7 +253,7 @@ class PayloadChecks:
     def are_intact(self) -> bool:
         """Returns True if each node can read all payloads that its state refers to, and knows of no damage."""
         for replica in map(_replica, self._world.nodes.values()):
-            if replica is None or replica.payloads.files.damaged:
+            if replica is None or not replica.machine.has_state or replica.payloads.files.damaged:
                 return False
             listed = _references(replica)
             if len(replica.payloads.files.read(listed)) < len(listed):
@@ -263,7 +263,7 @@ class PayloadChecks:
     def are_freed(self) -> bool:
         """Returns True if the files of each node are within the limits of the design."""
         for replica in map(_replica, self._world.nodes.values()):
-            if replica is None:
+            if replica is None or not replica.machine.has_state:
                 return False
             payloads = replica.payloads.files
             files, used = payloads._by_number.values(), payloads.used_bytes
