@@ -109,11 +109,16 @@ class Namespace:
 
         wait_for(is_ready, f"{name} has {count} ready pods")
 
-    def wait_for_name(self, pod):
+    def wait_for_names(self):
         """A restarted pod is ready while the name server still caches its old address."""
-        name, address = f"{pod}.mufakat-peers.{self.name}.svc", self.get("pod", pod)["status"]["podIP"]
-        look_up = partial(self.kubectl, "exec", pod, "--", "getent", "hosts", name, code=None)
-        wait_for(lambda: address in look_up().split(), f"{name} has the address {address}")
+
+        def resolves(pod, name, address):
+            return address in self.kubectl("exec", pod, "--", "getent", "hosts", name, code=None).split()
+
+        for each in self.get("pods", "--selector", "statefulset.kubernetes.io/pod-name")["items"]:
+            pod, address = each["metadata"]["name"], each["status"]["podIP"]
+            name = f"{pod}.{each['spec']['subdomain']}.{self.name}.svc"
+            wait_for(partial(resolves, pod, name, address), f"{name} has the address {address}")
 
     def voters(self, pod="mufakat-0"):
         """Returns the ids of the voters by group, after checking that there is no learner."""

@@ -55,8 +55,7 @@ def test_cluster_of_a_release_upgrades_in_place(apps, tmp_path):
     with apps.without_failed_calls("from the last release with kustomize"):
         apply(apps, tmp_path, "current", apps.images.current, "MUFAKAT_JOIN=true")
         apps.wait_ready()
-    for pod in apps.pods():
-        apps.wait_for_name(pod)
+    apps.wait_for_names()
     assert apps.problems("mufakat-0") == []
 
     # Without the chart's settings, a lost volume needs this command. It works in the pod that has lost it.
