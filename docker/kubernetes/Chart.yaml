@@ -3,5 +3,5 @@ apiVersion: v2
 name: mufakat
 description: A lock manager, an at-least-once queue and a coherent cache, replicated by Raft
 type: application
-version: 0.4.0
+version: 0.5.0
 kubeVersion: ">=1.26.0-0"

@@ -19,9 +19,9 @@ from collections.abc import Mapping
 from pathlib import Path
 
 #: The latest release. Later commits are post-releases of it. `make release` sets it and `RELEASE_SECONDS`.
-RELEASE = "0.4.0"
+RELEASE = "0.5.0"
 #: The time of the release's commit, or 0. A hash would not work here: a commit cannot contain its own hash.
-RELEASE_SECONDS = 1799104740
+RELEASE_SECONDS = 1799460616
 
 #: Environment variable that overrides the version. Used where git is unavailable, as in a container image.
 VARIABLE = "MUFAKAT_VERSION"
