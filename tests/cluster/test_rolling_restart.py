@@ -4,12 +4,12 @@ import pytest
 
 from tests.chaos.upgrade.__main__ import campaign
 from tests.chaos.upgrade.checker import AGAIN, MESSAGE, OVERLAPS, Checker
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-@pytest.mark.parametrize("release", ["", NEWEST], ids=lambda release: release or "no upgrade")
+@pytest.mark.parametrize("release", ["", FLOOR_RELEASE], ids=lambda release: release or "no upgrade")
 def test_rolling_restart_does_not_affect_clients(tmp_path, release):
     """`make chaos-upgrade` runs longer, and adds Celery, taskiq and `mufakat queue run`."""
     is_good, report = campaign(tmp_path, seed=1, rounds=1, has_commands=False, release=release)

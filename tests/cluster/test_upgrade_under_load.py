@@ -1,4 +1,4 @@
-"""Upgrades real nodes of the last release one by one, while Redis clients use the same keys through all of them."""
+"""Upgrades real nodes of `FLOOR_RELEASE` one by one, while Redis clients use the same keys through all of them."""
 
 import time
 from collections import Counter
@@ -26,7 +26,7 @@ from tests.cluster.tools import (
     running_cluster,
     wait_until,
 )
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -95,7 +95,7 @@ def check_writes(client: redis.Redis, key: str, writers: list[Writer]) -> None:
 
 
 def test_a_rolling_upgrade_loses_and_repeats_no_redis_write(tmp_path):
-    check_out(NEWEST, released_code := tmp_path / "old")
+    check_out(FLOOR_RELEASE, released_code := tmp_path / "old")
     old_command = (*command_of(released_code), "serve")
     writers, is_over = [Writer(node_id, key) for node_id in NODES for key in WRITES], Event()
     with running_cluster(tmp_path / "home", serve_command=old_command) as old, ThreadPoolExecutor(9) as pool:
@@ -163,7 +163,7 @@ class Counters:
 
 
 def test_a_rolling_upgrade_gives_no_stale_read_while_nodes_share(tmp_path):
-    check_out(NEWEST, released_code := tmp_path / "old")
+    check_out(FLOOR_RELEASE, released_code := tmp_path / "old")
     old_command, counters, is_over = (*command_of(released_code), "serve"), Counters(), Event()
     with running_cluster(tmp_path / "home", serve_command=old_command) as old, ThreadPoolExecutor(6) as pool:
         cluster = replace(old, surroundings=replace(old.surroundings, serve_command=(*COMMAND, "serve")))

@@ -1,4 +1,4 @@
-"""Upgrades real nodes of the last release while a backlog of large payloads waits, and rolls the upgrade back."""
+"""Upgrades real nodes of `FLOOR_RELEASE` while a backlog of large payloads waits, and rolls the upgrade back."""
 
 from dataclasses import replace
 
@@ -8,7 +8,7 @@ from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.cluster.tools import COMMAND, NODES, ask, call, replicas_agree, running_cluster, wait_until
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -24,7 +24,7 @@ def text(number):
 
 
 def test_neither_a_rolling_upgrade_nor_its_rollback_loses_a_payload(tmp_path):
-    check_out(NEWEST, released_code := tmp_path / "old")
+    check_out(FLOOR_RELEASE, released_code := tmp_path / "old")
     settings = [f"{name}={value}" for name, value in SETTINGS.items()]
     old_command = ("env", *settings, *command_of(released_code), "serve")
     sent = []

@@ -222,7 +222,7 @@ def test_job_before_an_upgrade_refuses_the_same_secrets_as_a_pod(values, changed
         assert done.returncode == (2 if problem else 0) and problem in done.stderr, done.stderr
 
 
-def test_image_of_the_last_release_accepts_the_variables_of_a_pod(tmp_path):
+def test_image_of_0_4_0_accepts_the_variables_of_a_pod(tmp_path):
     check_out("eca1a505", tmp_path / "released")
     manifests = chart("")
     (node,) = containers(node_pod(manifests))

@@ -24,7 +24,7 @@ class Images(NamedTuple):
     current: str
     #: The same code with another version.
     next: str
-    #: The last release.
+    #: The release that `FLOOR_RELEASE` names.
     released: str
 
 

@@ -10,7 +10,7 @@ import yaml
 
 from tests.deployment.manifests import KUBERNETES
 from tests.kubernetes.namespace import create_certificates, wait_for
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out
 
 pytestmark = pytest.mark.kubernetes
@@ -43,7 +43,7 @@ def apply(apps, folder, manifests, image, *settings):
 
 
 def test_cluster_of_a_release_upgrades_in_place(apps, tmp_path):
-    check_out(NEWEST, tmp_path / "released", Path("docker/kubernetes"))
+    check_out(FLOOR_RELEASE, tmp_path / "released", Path("docker/kubernetes"))
     shutil.copytree(KUBERNETES, tmp_path / "current")
     create_secret(apps)
     for settings in ((), ("MUFAKAT_JOIN=true",)):
@@ -52,7 +52,7 @@ def test_cluster_of_a_release_upgrades_in_place(apps, tmp_path):
     apps.start_load("http://mufakat:8000", image=apps.images.released)
     volumes = {each["metadata"]["uid"] for each in apps.get("pvc")["items"]}
 
-    with apps.without_failed_calls("from the last release with kustomize"):
+    with apps.without_failed_calls("from a release with kustomize"):
         apply(apps, tmp_path, "current", apps.images.current, "MUFAKAT_JOIN=true")
         apps.wait_ready()
     apps.wait_for_names()

@@ -8,7 +8,7 @@ import pytest
 from tests.deployment.manifests import KUBERNETES
 from tests.kubernetes.data import data_of
 from tests.kubernetes.namespace import WAIT, first_pods, image_values
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out
 
 pytestmark = pytest.mark.kubernetes
@@ -19,7 +19,7 @@ ADDRESS = "http://mufakat:8000"
 @pytest.fixture
 def released(apps, tmp_path):
     chart = Path("docker/kubernetes")
-    check_out(NEWEST, tmp_path / "released", chart)
+    check_out(FLOOR_RELEASE, tmp_path / "released", chart)
     values = f"{image_values(apps.images.released)},backup.enabled=true"
     apps.install("--set", values, chart=tmp_path / "released" / chart)
     return apps
@@ -36,7 +36,7 @@ def test_chart_and_image_upgrade_with_the_old_defaults(released):
 
     after, token = data_of(released, "mufakat-0", ADDRESS)
     assert after == before and token > last_token
-    assert not any(NEWEST in released.mufakat(pod, "--version") for pod in released.pods())
+    assert not any(FLOOR_RELEASE in released.mufakat(pod, "--version") for pod in released.pods())
     assert (released.get("secret", "mufakat-secrets")["data"], released.voters()) == (secret, first_pods(3))
     assert "Succeeded" in released.helm("test", "mufakat")
     released.back_up()
@@ -56,7 +56,7 @@ def test_chart_alone_keeps_a_secret_that_lost_its_annotation(released):
 @pytest.mark.parametrize("is_protected", [False, True])
 def test_no_rollback_revives_a_token_after_the_upgrade_from_0_4_0(apps, tmp_path, is_protected):
     """Follows the upgrade step: it leaves no revision that contains the Secret."""
-    check_out(NEWEST, tmp_path / "released", Path("docker/kubernetes"))
+    check_out(FLOOR_RELEASE, tmp_path / "released", Path("docker/kubernetes"))
     old = tmp_path / "released" / "docker" / "kubernetes"
     apps.install("--set", f"{image_values(apps.images.released)},protectSecret={is_protected}", chart=old)
     if not is_protected:

@@ -12,7 +12,7 @@ from mufakat.middleware import Middleware
 from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import ScriptedNode
 from tests.library.senders import both_clients
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import released_node
 
 pytestmark = both_clients
@@ -142,8 +142,8 @@ async def test_refused_headers_are_left_out_under_the_same_key(scripted, status,
 
 @pytest.mark.long
 @pytest.mark.cluster
-async def test_a_node_of_the_last_release_gets_each_message_once(connect, tmp_path, caplog):
-    with released_node(NEWEST, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
+async def test_a_node_of_the_floor_release_gets_each_message_once(connect, tmp_path, caplog):
+    with released_node(FLOOR_RELEASE, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
         address, middleware = f"http://127.0.0.1:{node.port}", [Recording([], x=1)]
         client = connect(address, middleware=middleware)
         queue = client.queue("q", type=int)

@@ -1,4 +1,4 @@
-"""Tests the last release's library with today's nodes, and today's library with that release's nodes."""
+"""Tests the library of `FLOOR_RELEASE` with today's nodes, and today's library with that release's nodes."""
 
 import os
 import subprocess
@@ -10,7 +10,7 @@ import pytest
 import mufakat
 import mufakat.sync
 from tests.helpers import WITHIN_SECONDS
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, released_node
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
@@ -55,20 +55,20 @@ def run_program(address: str, key: str, **environ: str) -> Path:
 
 
 def test_released_library_works_with_new_nodes(node, tmp_path):
-    check_out(NEWEST, old := tmp_path / "old", Path("clients/python"))
+    check_out(FLOOR_RELEASE, old := tmp_path / "old", Path("clients/python"))
 
     assert run_program(node, "released-library", PYTHONPATH=str(old / "clients/python")).is_relative_to(old)
 
 
 def test_new_library_works_with_released_nodes(tmp_path):
-    with released_node(NEWEST, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
+    with released_node(FLOOR_RELEASE, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
         assert not run_program(f"http://127.0.0.1:{node.port}", "key").is_relative_to(tmp_path)
 
 
 def test_snooze_and_hold_use_no_attempt_with_released_nodes(tmp_path):
     errors = [mufakat.Snooze(0), mufakat.Snooze(0.01), mufakat.Hold(0.01, "queue"), mufakat.Hold(0.01, "group")]
     with (
-        released_node(NEWEST, tmp_path, start_seconds_max=WITHIN_SECONDS) as node,
+        released_node(FLOOR_RELEASE, tmp_path, start_seconds_max=WITHIN_SECONDS) as node,
         mufakat.sync.connect(f"http://127.0.0.1:{node.port}") as client,
     ):
         queue = client.queue("jobs")

@@ -29,7 +29,7 @@ from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import COMMAND, ROOT, Cluster, call, running_cluster, wait_until
 from tests.library.adapters import addresses_of
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, command_of
 
 #: The range of the pause between two restarts. The programs work meanwhile, so that each restart meets their load.
@@ -103,7 +103,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.upgrade")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seed", type=int, default=None)
-    parser.add_argument("--release", choices=[NEWEST], default="")
+    parser.add_argument("--release", choices=[FLOOR_RELEASE], default="")
     options = parser.parse_args()
     seed = random.randrange(1_000_000) if options.seed is None else options.seed
     interrupt_on_signals()

@@ -23,7 +23,7 @@ from mufakat_cli.commands import DATA
 from tests.cluster.tools import ask, single_node, wait_raised, wait_until
 from tests.helpers import serving
 from tests.library.adapters import MUFAKAT
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import released_node
 
 TOKENS = "admin:admin-token,reader:reader-token,client:client-token,client name=team prefix=team: token=team-token"
@@ -346,8 +346,8 @@ async def test_a_failed_cleanup_says_what_is_left(faulty, port, monkeypatch, pat
 
 
 @pytest.mark.nightly
-def test_nodes_of_the_last_release_can_be_loaded(tmp_path: Path):
-    with released_node(NEWEST, tmp_path) as node:
+def test_nodes_of_the_floor_release_can_be_loaded(tmp_path: Path):
+    with released_node(FLOOR_RELEASE, tmp_path) as node:
         result = bench(node.port, "lock", "queue", "cache", "--seconds", "1.5")
 
         assert (0, 3) == (result.exit_code, result.stdout.count("none lost")), result.output

@@ -16,7 +16,7 @@ import pytest
 
 import mufakat.sync
 from tests.cluster.tools import ROOT, wait_until
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"), pytest.mark.long]
@@ -70,7 +70,7 @@ def name(tmp_path: Path) -> str:
     return tmp_path.name
 
 
-@pytest.fixture(params=[None, NEWEST])
+@pytest.fixture(params=[None, FLOOR_RELEASE])
 def clone_and_change(request, tmp_path):
     """A release must survive an upgrade to the current code. The current code must survive the loss of all files."""
     clone = Clone(tmp_path / "clone", request.param)

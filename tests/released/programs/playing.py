@@ -29,7 +29,7 @@ def folders_of(release: str) -> dict[str, list[ModuleType]]:
 
 
 def name_of(program: ModuleType) -> str:
-    """Returns a name such as `eca1a505.api.locks`."""
+    """Returns a name such as `e756e411.api.locks`."""
     return program.__name__.removeprefix(f"{__package__}.")
 
 

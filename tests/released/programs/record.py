@@ -1,6 +1,6 @@
 """Records the public interface of a release, and the results of its programs on that release::
 
-    python -m tests.released.programs.record eca1a505 CHECKOUT [PROGRAM...]
+    python -m tests.released.programs.record e756e411 CHECKOUT [PROGRAM...]
 
 The checkout does not need to be installed. Recording takes five minutes and uses the ports from 16001 upwards.
 """

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-import mufakat
 from mufakat.testing import simulated_cluster
 from mufakat_cli.commands import AllCommands, installed_server
 from mufakat_server.services.operations.catalogue import OPERATIONS
@@ -22,7 +21,7 @@ from mufakat_server.services.protocols.http.openapi.document import document
 from tests.cluster.tools import free_port_offset
 from tests.released import NEWEST
 from tests.released.programs import lists
-from tests.released.programs.corrected import CORRECTED, CORRECTED_SETTINGS, NEED_EARLIER_EVICTION
+from tests.released.programs.corrected import CORRECTED
 from tests.released.programs.forked import Forked
 from tests.released.programs.playing import (
     FOLDER,
@@ -75,19 +74,13 @@ def compare(program: ModuleType, told: list[Line]) -> None:
     for (what, value), (did, present) in zip_longest(then, now, fillvalue=("nothing", None)):
         assert what == did, "the program is another one; record it again"
         found += [f"{name_of(program)}: {what}: {difference}" for difference in differences(value, present)]
-    check([each for each in found if not each.endswith(tuple(CORRECTED_SETTINGS))], corrected(name_of(program)))
+    check(found, corrected(name_of(program)))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("program", ALONE, ids=name_of)
 def test_async_program_gets_the_recorded_results(program: ModuleType) -> None:
-    async def choose_eviction() -> None:
-        async with mufakat.connect(nodes.addresses) as client:
-            await client.ask("cache.set_eviction", {"policy": "volatile-first"})
-
     with simulated_cluster() as nodes:
-        if name_of(program) in NEED_EARLIER_EVICTION:
-            nodes.run(choose_eviction())
         compare(program, nodes.run(play_alone(program, nodes.addresses)))
 
 

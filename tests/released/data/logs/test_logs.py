@@ -20,7 +20,7 @@ from tests.tiers import long_unless
 RELEASES = since("a6f0564")
 #: The logs of each group. `rising` is random and passes through all versions from 1 on. `earliest` is random and
 #: begins with version 0. `scripted` has rare and large cases. `version N` has a case for each rule of that version.
-#: `18 to 22` has the cases of `version 22` around a single rise. Replace `unreleased` with the commit of the release.
+#: `18 to 22` has the cases of `version 22` around a single rise.
 LOGS = [
     ("a6f0564", "rising"), ("a6f0564", "scripted"),
     ("34a1b20", "rising"), ("34a1b20", "scripted"), ("34a1b20", "earliest"),
@@ -32,9 +32,9 @@ LOGS = [
     ("f60284f9", "version 14"), ("f60284f9", "version 16"),
     ("eca1a505", "rising"), ("eca1a505", "scripted"), ("eca1a505", "earliest"), ("eca1a505", "version 9"),
     ("eca1a505", "version 14"), ("eca1a505", "version 16"), ("eca1a505", "version 18"),
-    ("unreleased", "rising"), ("unreleased", "scripted"), ("unreleased", "earliest"), ("unreleased", "version 9"),
-    ("unreleased", "version 14"), ("unreleased", "version 16"), ("unreleased", "version 18"),
-    ("unreleased", "version 22"), ("unreleased", "18 to 22"),
+    ("e756e411", "rising"), ("e756e411", "scripted"), ("e756e411", "earliest"), ("e756e411", "version 9"),
+    ("e756e411", "version 14"), ("e756e411", "version 16"), ("e756e411", "version 18"),
+    ("e756e411", "version 22"), ("e756e411", "18 to 22"),
 ]  # fmt: skip
 #: The cases that the logs must contain, keyed by the first release that had them. `outcomes` defines the names.
 OUTCOMES = {
@@ -53,7 +53,7 @@ OUTCOMES = {
     ("8ea5b5b5", "lock"): {"acquire outdated_key"},
     ("f60284f9", "lock"): {"set_room ok", "acquire_many quota"},
     ("eca1a505", "lock"): {"renew_many ok", "renew_many not_held"},
-    ("unreleased", "lock"): {"force_release changed", "force_release replayed"},
+    ("e756e411", "lock"): {"force_release changed", "force_release replayed"},
     ("a6f0564", "queue"): {
         "enq quota", "enq replayed", "deq replayed", "deq waiting", "pop item", "ack ok", "ack stale_receipt",
         "nack ok", "extend ok", "reject ok", "redrive moved", "purge purged", "delete deleted", "delete in_flight",
@@ -77,7 +77,7 @@ OUTCOMES = {
         "deq_set messages", "deq_set waiting", "deq_set unknown_list", "deq_set replayed", "config_group ok",
         "config_group quota", "config_group replayed", "nack bad_request", "reject bad_request",
     },
-    ("unreleased", "queue"): {
+    ("e756e411", "queue"): {
         "config changed", "config_group changed", "unschedule changed", "move changed", "ack_then duplicates",
     },
     ("a6f0564", "cache"): {
@@ -95,7 +95,7 @@ OUTCOMES = {
     ("8ea5b5b5", "cache"): {"delete outdated_key", "renew_leases ok", "renew_leases replayed"},
     ("f60284f9", "cache"): {"set_room ok", "sharing ok", "used ok"},
     ("eca1a505", "cache"): set(),
-    ("unreleased", "cache"): {
+    ("e756e411", "cache"): {
         "edit_line ok", "edit_line version_mismatch", "edit_line bad_request", "edit_line quota",
         "edit_line replayed",
     },

@@ -1,1 +1,0 @@
-"""Scripts that use the `mufakat` commands for data."""

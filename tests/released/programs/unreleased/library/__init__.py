@@ -1,1 +1,0 @@
-"""Programs that use the Python library, its adapters and `mufakat.testing`."""

@@ -1,1 +1,0 @@
-"""Programs that start a node of their own, each with its `.env` file."""
