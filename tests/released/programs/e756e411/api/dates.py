@@ -5,7 +5,7 @@ from operator import itemgetter
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told
 
-from ..api.streams import Stream
+from .streams import Stream
 
 LATE = {"payload": 1, "not_before": "2020-01-01T00:00:00Z"}
 

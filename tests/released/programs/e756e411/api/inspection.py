@@ -3,7 +3,7 @@
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told
 
-from ..api.retries import HOUR, delivery
+from .retries import HOUR, delivery
 
 TIMEOUT = {"Mufakat-Timeout-Ms": "30000"}
 

@@ -6,7 +6,7 @@ from typing import Any
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told
 
-from ..api.streams import Stream
+from .streams import Stream
 
 HOUR = 3600
 

@@ -3,7 +3,7 @@
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told, kinds_of
 
-from ..api.streams import Stream
+from .streams import Stream
 
 
 async def program(addresses: list[str], told: Told) -> None:

@@ -6,7 +6,7 @@ from datetime import timedelta
 import mufakat
 from tests.released.programs.told import Told
 
-from ..library.basics import error_of, use
+from .basics import error_of, use
 
 
 async def program(addresses: list[str], told: Told) -> None:

@@ -7,7 +7,7 @@ from mufakat.sync import Reject, Snooze
 from tests.released.programs.shell import Shell
 from tests.released.programs.told import Told
 
-from ..library.jobs import HOUR, Notes, Order
+from .jobs import HOUR, Notes, Order
 
 
 def program(shell: Shell) -> None:

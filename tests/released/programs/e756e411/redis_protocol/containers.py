@@ -7,7 +7,7 @@ import json
 
 from tests.released.programs.shell import Shell
 
-from ..redis_protocol.strings import Connection
+from .strings import Connection
 
 #: See `strings` for the notation. A reply whose order is unspecified has only one element.
 HASHES = """

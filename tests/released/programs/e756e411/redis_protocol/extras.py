@@ -5,7 +5,7 @@ import redis
 
 from tests.released.programs.shell import Shell
 
-from ..redis_protocol.strings import PORT_DISTANCE, Connection
+from .strings import PORT_DISTANCE, Connection
 
 #: See `strings` for the notation. 4102444800 is the first second of the year 2100.
 FIELDS = """

@@ -5,7 +5,7 @@ import asyncio
 from tests.released.programs.asking import Asking
 from tests.released.programs.shell import Shell
 
-from ..redis_protocol.strings import Connection
+from .strings import Connection
 
 
 def program(shell: Shell) -> None:

@@ -9,7 +9,7 @@ from tests.released.programs.shell import MUFAKAT, Shell
 from tests.released.programs.told import kinds_of
 
 from ..redis_protocol.strings import PORT_DISTANCE, Connection
-from ..settings.passwords import wait_ready
+from .passwords import wait_ready
 
 SETTINGS = Path(__file__).with_suffix(".env")
 REDIS = """

@@ -7,7 +7,7 @@ from string import Template
 from tests.released.programs.shell import MUFAKAT, Shell
 
 from ..redis_protocol.strings import PORT_DISTANCE, Connection
-from ..settings.passwords import wait_ready
+from .passwords import wait_ready
 
 SETTINGS = Path(__file__).with_suffix(".env")
 ADMIN, CLIENT = "admin:an-admins-token\n", "client:a-token-of-a-team\n"

@@ -11,7 +11,7 @@ from tests.released.programs.shell import MUFAKAT, Shell
 from tests.released.programs.told import Told
 from tests.released.programs.watching import Watching
 
-from ..settings.passwords import wait_ready
+from .passwords import wait_ready
 
 SETTINGS = Path(__file__).with_suffix(".env")
 

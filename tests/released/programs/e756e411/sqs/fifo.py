@@ -5,7 +5,7 @@ import aiohttp
 
 from tests.released.programs.told import Told
 
-from ..sqs.operations import ATTRIBUTES, Sqs
+from .operations import ATTRIBUTES, Sqs
 
 
 async def program(addresses: list[str], told: Told) -> None:

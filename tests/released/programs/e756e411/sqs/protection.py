@@ -6,7 +6,7 @@ import aiohttp
 
 from tests.released.programs.told import Told
 
-from ..sqs.operations import Sqs
+from .operations import Sqs
 
 DENY = {"Version": "2012-10-17", "Statement": [{"Effect": "Deny", "Principal": "*", "Action": "sqs:SendMessage"}]}
 
