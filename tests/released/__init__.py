@@ -5,7 +5,7 @@ RELEASES = ("fc3f489", "a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026", "8ea5b5b5",
 #: `make test` opens only the data of this release.
 NEWEST = RELEASES[-1]
 #: The release with the log version `FLOOR`. The tests of rolling upgrades run its nodes and its library.
-FLOOR_RELEASE = "eca1a505"
+FLOOR_RELEASE = "e756e411"
 
 
 def since(release: str, *, through: str = NEWEST) -> tuple[str, ...]:

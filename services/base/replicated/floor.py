@@ -4,5 +4,5 @@ All code that serves requests or runs chores may assume this version. `apply` an
 logs and snapshots of every release still open.
 """
 
-#: The highest log version of 0.4.0, the oldest release whose nodes can share a cluster with this one.
-FLOOR = 18
+#: The highest log version of 0.5.0, the oldest release whose nodes can share a cluster with this one.
+FLOOR = 22

@@ -22,7 +22,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 22
+KNOWN = 23
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -178,6 +178,14 @@ DELIVERY_FACTS_SINCE = 22
 MARKS_SINCE = 22
 #: Queue: a new move takes only messages in its scope. Before, it also takes newer ones that are ahead of them.
 WALK_SINCE = 22
+
+# Version 23.
+#: Cache: only its writer declares a value a copy, and a group without a chosen policy protects all other writes.
+DECLARED_COPIES_SINCE = 23
+#: Lock: a lock remembers its last four periods that name a date.
+DATED_PERIODS_SINCE = 23
+#: Queue: a schedule cannot replace a schedule of another queue.
+OWN_SCHEDULES_SINCE = 23
 
 
 class UnknownCommand(ValueError):
