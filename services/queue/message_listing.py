@@ -11,15 +11,25 @@ from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 
 from . import bodies
-from .answers import Peeked, peeked_of
+from .answers import Peeked, PeekedMessage, peeked_of
 from .inspection import queries
 from .inspection.preconditions import mark_of
-from .inspection.query_results import FindResult, PeekResult
+from .inspection.query_results import FindResult, PeekResult, StateName
 from .local.loading import unreadable_error
 from .local.parts import local_queues
+from .missing import NoQueue, describe_missing
 from .replicated.limits import LIST_MAX
 from .replicated.machine import QueueMachine
 from .replicated.store import QueueStore
+
+
+class NotPeeked(NoQueue, kw_only=True):
+    """The queue does not exist. The other fields are those of an empty page, for clients that poll."""
+
+    queue: str
+    state: StateName
+    messages: list[PeekedMessage]
+    next: None = None
 
 
 class SourcesQuery(Struct, forbid_unknown_fields=True):
@@ -47,7 +57,7 @@ def sources_of(store: QueueStore, query: SourcesQuery) -> Sources:
     return Sources(sources=rows, source_count=len(found), mark=mark_of(store))
 
 
-async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked:
+async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked | NotPeeked:
     """Raises ApiError 400 for an invalid query."""
     name_bytes_max, text = call.context.settings.name_bytes_max, query.search or query.contains
     name = check_name(bodies.queue_of(query), "queue", name_bytes_max, is_new=False)
@@ -56,6 +66,8 @@ async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked:
     after, group = bodies.cursor_after(query), bodies.only_group(query.group, name_bytes_max)
     source = bodies.only_source(query.source, name_bytes_max)
     store = (await call.linearizable()).store
+    if name not in store.queues and (query.msg_id is None or query.queue is not UNSET):
+        return NotPeeked(detail=describe_missing(name), queue=name, state=query.state, messages=[])
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
     version = call.node().machine.version
 

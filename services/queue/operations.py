@@ -447,7 +447,7 @@ async def activity(call: Call[QueueMachine], body: listing.ActivityQuery) -> Act
     refuses=READ,
     example={"queue": "jobs", "state": "dead"},
 )
-async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
+async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked | message_listing.NotPeeked:
     """Show messages without delivering them.
 
     You can page through a state, a `group` or a `source`, search for a text, or look up one message by its id. If

@@ -5,8 +5,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._client_base import ClientBase
-from ._connection.unsupported import ask_if_supported
-from .errors import OutcomeUnknown, Overloaded, Refused, Unavailable
+from .errors import OutcomeUnknown, Overloaded, Refused, Unavailable, error_of
 
 #: Called with the number of processed messages and the number of messages at the start.
 Progress = Callable[[int, int], object]
@@ -20,10 +19,12 @@ async def sweep(
     """Returns the response that the operation has at its end.
 
     Raises:
+        Refused: the queue of a redrive or purge does not exist, or has changed since `as_of`.
         OutcomeUnknown: the cluster stopped responding after the start.
     """
-    newest = "as_of" if "as_of" in body else "group"
-    answer = await ask_if_supported(client.calls, operation, {**body, "background": True}, newest)
+    answer = await client.calls.ask(operation, {**body, "background": True})
+    if answer.get("reason") == "not_found":
+        raise error_of(answer)
     if answer.get("reason") == "changed":
         detail = f"`{body['queue']}` has changed since you looked at it, so nothing was done. Look again, and repeat."
         raise Refused(detail, reason="changed")

@@ -6,8 +6,7 @@ from typing import Any
 
 from ._arguments import text
 from ._client_base import ClientBase
-from ._connection.unsupported import ask_if_supported
-from .errors import Refused
+from .errors import Refused, error_of
 from .queue_admin import subject_of
 
 
@@ -61,14 +60,16 @@ class Moving:
             The id of the move.
 
         Raises:
-            Refused: another move from this queue is running, or some nodes do not support `group` yet.
+            Refused: this queue does not exist, or another move from it is running.
         """
         body = subject_of(self.name, group)
         if to is not None:
             body["to"] = text(to, "to")
         if per_second is not None:
             body["per_second"] = per_second
-        answer = await ask_if_supported(self.client.calls, "queue.move", body, "group")
+        answer = await self.client.calls.ask("queue.move", body)
+        if answer.get("reason") == "not_found":
+            raise error_of(answer)
         if not answer["ok"]:
             raise Refused(
                 f"The move {answer['move_id']} from `{self.name}` is still running: wait for it, or cancel it.",

@@ -8,10 +8,9 @@ from typing import Any
 
 from ._arguments import check_limit, group_of, several
 from ._client_base import ClientBase
-from ._connection.unsupported import ask_if_supported, unsupported
 from ._sweeps import Progress, sweep
 from ._values import from_stored
-from .errors import Refused
+from .errors import Refused, error_of
 
 #: Maximum page size of `queue.peek`.
 PAGE_MAX = 100
@@ -113,6 +112,9 @@ class DeadLetters:
             after: return only dead letters after the one with this id.
             contains: return only dead letters whose JSON payload contains this text (case-sensitive).
             group: return only the dead letters of this message group.
+
+        Raises:
+            Refused: the queue does not exist (`reason` is `not_found`).
         """
         found: list[DeadLetter] = []
         body = subject_of(self._queue, group) | {"state": "dead"}
@@ -120,7 +122,9 @@ class DeadLetters:
         while True:
             body |= {"after": after} if after else {}
             body["limit"] = min(limit - len(found), PAGE_MAX)
-            page = await ask_if_supported(self._client.calls, "queue.peek", body, "group", changes=False)
+            page = await self._client.calls.ask("queue.peek", body, changes=False)
+            if not page["ok"]:
+                raise error_of(page)
             found += map(_dead_letter, page["messages"])
             if len(found) >= limit or not page.get("next"):
                 return found
@@ -131,8 +135,8 @@ class DeadLetters:
     ) -> int:
         """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number.
 
-        If the queue becomes full, the rest stay dead letters, and a warning is logged. `group` and `progress` work
-        as in `Queue.purge`. If the cluster uses access tokens, this requires the role `admin`.
+        If the queue becomes full, the rest stay dead letters, and a warning is logged. `group`, `progress` and a
+        missing queue work as in `Queue.purge`. If the cluster uses access tokens, this requires the role `admin`.
         """
         body = subject_of(self._queue, group)
         if ids is not None:
@@ -157,9 +161,9 @@ class Administering:
 
             await queue.configure(visibility=60, max_deliveries=5)
 
-        None changes nothing. The text `"default"` unsets `max_bytes`, `retry_delay`, `retry_delay_max` or a
-        dead-letter limit. The dead-letter limits are `max_dead`, `max_dead_bytes` and `dead_ttl`. They are unset by
-        default, so all dead letters are kept, and `stats` shows them as None.
+        None changes nothing. The text `"default"` unsets `max_bytes`, `retry_delay`, `retry_delay_max`,
+        `group_concurrency` or a dead-letter limit. The dead-letter limits are `max_dead`, `max_dead_bytes` and
+        `dead_ttl`. They are unset by default, so all dead letters are kept, and `stats` shows them as None.
 
         A new or lower TTL or dead-letter limit also removes existing messages. A warning in the log counts them.
 
@@ -240,8 +244,8 @@ class Administering:
             progress: called repeatedly during a large purge, with the number removed so far and the total.
 
         Raises:
-            Refused: some nodes do not support `group` or `as_of` yet (`reason` is `unsupported`), or a delivery
-                that began after `as_of` would be removed (`changed`). Nothing was removed.
+            Refused: the queue does not exist (`reason` is `not_found`), or a delivery that began after `as_of` would
+                be removed (`changed`). Nothing was removed.
         """
         body = subject_of(self.name, group) | _given(state=state, as_of=as_of)
         return int((await sweep(self.client, "queue.purge", body, progress))["purged"])
@@ -267,22 +271,13 @@ class Administering:
     async def stats(self, *, group: str | None = None) -> dict[str, Any]:
         """Returns the statistics of the queue, or of one message group: `ready`, `in_flight`, `delayed`, `dead` and
         more."""
-        body = subject_of(self.name, group)
-        return await ask_if_supported(self.client.calls, "queue.stats", body, "group", changes=False)
+        return await self.client.calls.ask("queue.stats", subject_of(self.name, group), changes=False)
 
     async def largest_groups(self, limit: int = 20) -> list[dict[str, Any]]:
         """Returns the statistics of the message groups with the most ready messages, largest first.
 
         Args:
             limit: the maximum number of groups, up to 1,000.
-
-        Raises:
-            Refused: the node is too old (`reason` is `unsupported`).
         """
-        try:
-            answer = await self.client.calls.ask("queue.groups", {"queue": self.name, "limit": limit}, changes=False)
-        except Refused as error:
-            if error.reason == "no_such_route":
-                raise unsupported("queue.groups") from error
-            raise
+        answer = await self.client.calls.ask("queue.groups", {"queue": self.name, "limit": limit}, changes=False)
         return [*answer["groups"]]

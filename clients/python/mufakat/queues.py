@@ -13,7 +13,6 @@ from typing import Any, Literal, Protocol, overload
 from ._annotations import ANNOTATION, check_annotation, check_runs, payload_type
 from ._arguments import concurrency_of, key_of, seconds, several_payloads, text
 from ._client_base import ClientBase
-from ._connection.unsupported import ask_if_supported
 from ._consuming.message import ack_many
 from ._handler import Handler
 from ._payload_types import OF_THE_QUEUE, received_type, stored_payload
@@ -21,7 +20,6 @@ from ._sending import enqueue
 from ._values import BATCH_MAX, batches, check_parts, check_type, checked_batches
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
-from .errors import Refused
 from .messages import RETRY, Consumer, Draft, Message, Source
 from .moves import Moving
 from .queue_admin import PAGE_MAX as PAGE_MAX
@@ -257,7 +255,8 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
             at: the delivery time as a timezone-aware `datetime`, instead of `delay`. If it is more than a minute in
                 the past, the message is delivered immediately and a warning is logged.
             priority: 0 to 9. Higher priorities are delivered first.
-            ttl: seconds until the message expires, including the `delay`.
+            ttl: seconds until the message expires, including the `delay`. It is then removed, or becomes a dead
+                letter if its job has started. A running job continues.
             group: the message group. Its messages are delivered in order, by default one at a time.
             dedup_id: a deduplication id. While it is in use, no other message with this id is enqueued.
             dedup: how long the `dedup_id` is in use: `until_done`, `until_started` (only while the message waits,
@@ -347,19 +346,10 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
         asked = [*dict.fromkeys(text(each, "ids") for each in ids)]
         for first in range(0, len(asked), BATCH_MAX):
             batch = asked[first : first + BATCH_MAX]
-            found = (str(each["state"]) for each in (await self._cancel(batch))["results"])
+            answer = await self.client.calls.ask("queue.cancel", {"msg_ids": batch, "queue": self.name})
+            found = (str(each["state"]) for each in answer["results"])
             states |= zip(batch, ("not_found" if each == "dead" else each for each in found), strict=True)
         return states
-
-    async def _cancel(self, ids: list[str]) -> dict[str, Any]:
-        calls = self.client.calls
-        try:
-            return await ask_if_supported(calls, "queue.cancel", {"msg_ids": ids, "queue": self.name}, "queue")
-        except Refused as error:
-            if error.reason != "unsupported":
-                raise
-        # A rolling upgrade must not fail a call that has worked before it.
-        return await calls.ask("queue.cancel", {"msg_ids": ids})
 
 
 def _retry_of(retry: Backoff | None) -> Backoff | None:

@@ -16,6 +16,7 @@ from .. import GROUP
 from ..bodies import OnlyGroup, OnlySource, check_queue, message_id_of, only_group, only_source
 from ..inspection.preconditions import AsOf, Changed, parse_mark
 from ..local.growth import check_declaration
+from ..missing import NoQueue, describe_missing, is_missing
 from ..operations import check_queue_name
 from ..ownership import check_move
 from ..replica import store_of
@@ -110,7 +111,7 @@ class CancelMoveBody(Struct, forbid_unknown_fields=True):
 @queue.answers(
     "queue.move", post("/queue/move"), names=fields("queue", "to"), refuses=WRITE, right="admin", example=_BACK
 )
-async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay | Changed | NotKept:
+async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay | NoQueue | Changed | NotKept:
     """Start moving the ready messages of a queue, or of one `group` or `source`, to another queue.
 
     The move runs in the background. It waits for blocked message groups. Later messages are not moved.
@@ -124,6 +125,8 @@ async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay
     now_ms = call.context.host_state.wall_clock.now_ms()
     source, as_of = only_source(body.source, call.context.settings.name_bytes_max), parse_mark(body.as_of)
     command = commands.Move(body.queue, body.to or "", body.per_second or 0, now_ms, group, source, as_of)
+    if await is_missing(call, body.queue):
+        return NoQueue(detail=describe_missing(body.queue))
     if command.to:
         # A move creates its target queue.
         await check_declaration(call, Configure(command.to), asked=command)

@@ -15,6 +15,7 @@ from mufakat_server.services.base.api.operation import Operations, fields, get, 
 from .. import GROUP, bodies
 from ..inspection import by_group
 from ..inspection.preconditions import Changed, parse_mark
+from ..missing import NoQueue, describe_missing, is_missing
 from ..operations import check_queue_name
 from ..replica import store_of
 from ..replicated import commands
@@ -52,10 +53,23 @@ class Moved(Swept, kw_only=True):
     limit: Limit | UnsetType = UNSET
 
 
+class NotRedriven(NoQueue, kw_only=True):
+    """The queue does not exist."""
+
+    moved: int = 0
+    dead: int = 0
+
+
 class Purged(Swept, kw_only=True):
     """`purged` is the number of removed messages."""
 
     purged: int
+
+
+class NotPurged(NoQueue, kw_only=True):
+    """The queue does not exist."""
+
+    purged: int = 0
 
 
 class Deleted(Swept, kw_only=True):
@@ -104,7 +118,7 @@ class RedriveResult(SweepResult):
     right="admin",
     example={"queue": "jobs"},
 )
-async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved | Changed | NotKept:
+async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved | NotRedriven | Changed | NotKept:
     """Requeue all dead letters of a queue, or only those of a `group` or in `msg_ids`.
 
     The redrive ends early if the queue becomes full. It continues if the client disconnects. A retry with the same
@@ -113,8 +127,10 @@ async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved |
     check_queue_name(call, body.queue)
     ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
     group = bodies.only_group(body.group, call.context.settings.name_bytes_max)
-    command = commands.Redrive(body.queue, ids=ids, group=group)
-    result = await run_sweep(call, command, background=body.background, as_of=parse_mark(body.as_of))
+    command, as_of = commands.Redrive(body.queue, ids=ids, group=group), parse_mark(body.as_of)
+    if await is_missing(call, body.queue):
+        return NotRedriven(detail=describe_missing(body.queue))
+    result = await run_sweep(call, command, background=body.background, as_of=as_of)
     if not result["ok"]:
         return to_answer(result, Moved, Changed)
     if "limit" in result and not result["moved"]:
@@ -132,13 +148,16 @@ async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved |
     right="admin",
     example={"queue": "jobs", "state": "dead"},
 )
-async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | Changed | NotKept:
+async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | NotPurged | Changed | NotKept:
     """Remove all ready, delayed and dead messages, or only those of a `state` or a `group`.
 
     The client's address is logged. Retries work as for a redrive.
     """
     command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
-    result = await run_sweep(call, command, background=body.background, as_of=parse_mark(body.as_of))
+    as_of = parse_mark(body.as_of)
+    if await is_missing(call, body.queue):
+        return NotPurged(detail=describe_missing(body.queue))
+    result = await run_sweep(call, command, background=body.background, as_of=as_of)
     subject = {"queue": body.queue, "state": body.state, "message_group": command.group or None}
     logger.warning("queue purged", **subject, asked_from=call.asked_from, result=result)
     return to_answer(result, Purged, Changed)

@@ -9,12 +9,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from mufakat_server.raft.errors import NotKnownToAll, OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError, Stopping
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import ResultT
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
-from mufakat_server.services.base.replicated.versions import since
 
 from ..replica import store_of
 from ..replicated.commands import Delete, Purge, Redrive
@@ -45,11 +44,10 @@ async def run_sweep(
 
     With `background`, returns after the first step. The result then has a `sweep_id` if the sweep continues. A retry
     with the same idempotency key joins the sweep of the first attempt.
+
+    `propose` cannot see the fields of the step, so a field above the floor needs a check of the log version here.
     """
     node = call.node()
-    if since(step) > node.machine.version:
-        # `propose` cannot see the fields of the step. An older node would ignore a `group`, and purge all groups.
-        raise NotKnownToAll()
     if isinstance(step, Purge):
         await _wait_redrives(call, step)
     command = StartSweep(step.OP, fields_of(step), as_of)

@@ -148,6 +148,7 @@ async def test_purge_finds_a_redrive_that_its_node_has_not_applied_yet(served, m
 
 
 async def test_retried_purge_does_not_wait_for_a_later_redrive(served):
+    await served.ok("config", {"queue": "q"})
     await served.ok("purge", {"queue": "q"}, **KEY)
     await nine_dead(served)
     await served.ok("redrive", {"queue": "q", "background": True})

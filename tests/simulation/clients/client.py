@@ -39,7 +39,7 @@ RETRY_S = (0.02, 0.3)
 #: A no-op command (operation and body) for each group.
 NOTHING = {
     "lock": ("lock.release", {"key": "nothing", "client_id": "nobody"}),
-    "queue": ("queue.purge", {"queue": "nothing"}),
+    "queue": ("queue.cancel", {"msg_ids": ["0"]}),
     "cache": ("cache.delete", {"key": "nothing"}),
 }
 

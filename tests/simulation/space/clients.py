@@ -176,7 +176,7 @@ class Client:
         """Removes about this share of a group's data."""
         for queue in ("payloads", "headers", "mixed") if group == "queue" else ():
             if share == 1 or (queue != "mixed" and self._random.random() < share):
-                await self.insist(group, "/queue/purge", {"queue": queue})
+                await self.insist(group, "/queue/purge", {"queue": queue}, also="not_found")
         removals = {
             "cache": ((self._keys, self._delete), (self._tags, self._invalidate)),
             "lock": ((self._locks, self._release),),

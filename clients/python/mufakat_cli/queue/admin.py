@@ -12,9 +12,9 @@ from ..connection import Cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NotFound
 from ..output import confirm, note, visible, warn
 from ..values import value_of
-from .groups import GROUP_OPTION, ask_for_group
 from .limits import RATES, rate_of
 
+GROUP_OPTION = click.option("--group", metavar="NAME", help="Only this message group.")
 STATES = ("ready", "in_flight", "delayed", "dead")
 #: The settings that can remove existing messages.
 REMOVING = frozenset({"message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"})
@@ -38,8 +38,8 @@ def set_command(
     `concurrency`, `per_second` and `burst` limit the deliveries of the queue. `group_concurrency`, `group_per_second`
     and `group_burst` limit those of each message group. A rate is a number, or has a unit: 5/s, 100/m, 2/h, 1/d.
 
-    The value `default` unsets `max_bytes`, `max_dead`, `max_dead_bytes`, `dead_ttl`, `retry_delay` or
-    `retry_delay_max`.
+    The value `default` unsets `max_bytes`, `max_dead`, `max_dead_bytes`, `dead_ttl`, `retry_delay`,
+    `retry_delay_max` or `group_concurrency`.
 
     In a terminal, asks first if a lower TTL or dead-letter limit affects existing messages. `dry_run=true` only
     counts these messages.
@@ -167,7 +167,10 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
 @GROUP_OPTION
 @with_cluster_and_json
 def pause_command(cluster: Cluster, queue: str, group: str | None) -> None:
-    """Stop deliveries from QUEUE. Messages can still be sent to it."""
+    """Stop deliveries from QUEUE. Messages can still be sent to it.
+
+    Exit code 5: QUEUE does not exist. `set QUEUE paused=true` creates a paused queue.
+    """
     _set_paused(cluster, queue, group, is_paused=True)
 
 
@@ -205,7 +208,7 @@ def _is_interactive() -> bool:
 
 
 def _set_paused(cluster: Cluster, queue: str, group: str | None, *, is_paused: bool) -> None:
-    _note_new(cluster, queue)
+    stats_of(cluster, queue)
     response = _configure(cluster, queue, {"paused": is_paused, **({} if group is None else {"group": group})})
     subject = f"`{queue}`" if group is None else f"The message group `{group}` of `{queue}`"
     cluster.print_response(response, lambda: note(f"{subject} is {'paused' if is_paused else 'resumed'}."))
@@ -223,7 +226,7 @@ def stats_of(
 ) -> dict[str, Any]:
     """Returns the statistics of a queue or of its message group. Raises `NotFound`, with `response` attached, if the
     queue does not exist."""
-    stats = ask_for_group(cluster, "queue.stats", changes=False, queue=queue, group=group)
+    stats = cluster.read("queue.stats", queue=queue, group=group)
     if not stats["exists"]:
         raise NotFound(absent(queue), response)
     return stats
@@ -239,8 +242,6 @@ def _confirm_loss(stats: dict[str, Any], states: Sequence[str]) -> str:
     count = sum(stats[each] for each in states)
     if not sys.stdin.isatty():
         raise click.UsageError(f"Messages that would be lost: {count}. Without a terminal, confirm with --yes.")
-    if "mark" not in stats:
-        raise CommandFailed("This node is too old to spare later messages. Upgrade it, or accept that with --yes.")
     if not confirm(f"Messages that will be lost: {count}. Continue?"):
         raise CommandFailed("Nothing was changed.")
     return str(stats["mark"])

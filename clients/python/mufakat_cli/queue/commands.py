@@ -33,8 +33,7 @@ from ..output import (
     warn,
 )
 from ..values import HELP, RAW_OPTION, Seconds, command_of, lines_of, looks_like_json_lines, value_of
-from .admin import ADMINISTRATION, STATES, absent, stats_of
-from .groups import GROUP_OPTION, ask_for_group
+from .admin import ADMINISTRATION, GROUP_OPTION, STATES, absent, stats_of
 from .limits import RATES, held_back, in_words, is_held_back, limit_of, rate_text
 from .moves import MOVES
 from .schedules import COMMANDS, UNTIL_STARTED_OPTION, dedup_of
@@ -464,12 +463,11 @@ def peek_command(cluster: Cluster, msg_id: str | None, limit: int | None, **filt
 
     def pages() -> Iterator[Page]:
         for page in cluster.pages("queue.peek", "messages", limit, page_max=PEEK_MAX, msg_id=msg_id, **filters):
-            if not page["messages"]:
-                # The page of a missing queue looks like that of an empty one.
-                stats_of(cluster, filters["queue"])
-                if msg_id:
-                    place = "" if filters["group"] is None else f" in the group `{filters['group']}`"
-                    raise NotFound(f"There is no message {msg_id}{place}.")
+            if not page["ok"]:
+                raise NotFound(absent(filters["queue"]), page)
+            if msg_id and not page["messages"]:
+                place = "" if filters["group"] is None else f" in the group `{filters['group']}`"
+                raise NotFound(f"There is no message {msg_id}{place}.")
             yield page
 
     def cells_of(page: Page) -> Cells:
@@ -538,7 +536,7 @@ _UNSET = {"retry_delay": "default backoff", **dict.fromkeys(("max_dead", "max_de
 @with_cluster_and_json
 def stats_command(cluster: Cluster, queue: str, group: str | None) -> None:
     """Show the message counts, the counters and the settings of QUEUE. Exit code 5: it does not exist."""
-    response = ask_for_group(cluster, "queue.stats", changes=False, queue=queue, group=group)
+    response = cluster.read("queue.stats", queue=queue, group=group)
     if not response["exists"]:
         raise NotFound(absent(queue), response)
 

@@ -6,7 +6,7 @@ from ..advice import suggest
 from ..connection import Cluster, with_cluster_and_json
 from ..errors import Conflict, NotFound
 from ..output import NONE, print_table, warn
-from .groups import GROUP_OPTION, ask_for_group
+from .admin import GROUP_OPTION, absent
 
 
 @click.command("move")
@@ -21,14 +21,16 @@ def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: in
     Without TO, each message returns to the queue in which it became a dead letter. Prints the id of the move, which
     continues in the background. If authentication is on, this requires the role `admin`.
     """
-    response = ask_for_group(cluster, "queue.move", queue=queue, to=to, per_second=per_second, group=group)
+    response = cluster.ask("queue.move", queue=queue, to=to, per_second=per_second, group=group)
+    if response.get("reason") == "not_found":
+        raise NotFound(absent(queue), response)
     if not response["ok"]:
         advice = f"Wait for it, or cancel it. {suggest('queue', 'moves', queue)} shows its progress."
         raise Conflict(f"The move {response['move_id']} is still running. {advice}", response)
     if not response["count"] and group is not None:
         warn(f"The group `{group}` has no ready messages: {suggest('queue', 'groups', queue)} shows the largest.")
     elif not response["count"]:
-        warn(f"`{queue}` has no ready messages: {suggest('queue', 'list')} shows all queues.")
+        warn(f"`{queue}` has no ready messages.")
     cluster.print_response(response, lambda: click.echo(response["move_id"]))
 
 
