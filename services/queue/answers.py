@@ -117,6 +117,12 @@ class NotCurrent(NotDone, kw_only=True):
     reason: Literal["stale_receipt", "not_in_flight"]
 
 
+class NotContinued(NotDone, kw_only=True):
+    """The message was cancelled. It is now removed, and the messages in `then` were not enqueued."""
+
+    reason: Literal["message_cancelled"]
+
+
 class Result(Struct):
     msg_id: str
     ok: bool

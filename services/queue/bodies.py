@@ -248,6 +248,9 @@ class NackBody(Struct, forbid_unknown_fields=True):
         Delay | None, Meta(description="default: the queue's backoff; 0: its `retry_delay` if set, otherwise none")
     ] = None
     unseen: Annotated[bool, Meta(description="processing has not started; do not count this delivery")] = False
+    interrupted: Annotated[
+        bool, Meta(description="the consumer has stopped the job, as in a drain; do not count this delivery")
+    ] = False
     snooze: Annotated[bool, Meta(description="run again after `delay`, behind the others; uses no attempt")] = False
     reason: Reason = None
     hold: Hold = None
@@ -463,8 +466,7 @@ def nack_of(body: NackBody) -> Nack:
         raise bad_request("The field `hold` needs a `delay`, which is its duration.")
     if body.snooze and body.delay is None:
         raise bad_request("The field `snooze` needs a `delay`, after which the message runs again.")
-    # A client that repeats a snooze at an older node sends `unseen` instead. That must count as the same request.
-    delay_ms, unseen = milliseconds(body.delay), body.unseen or body.snooze
+    delay_ms, unseen = milliseconds(body.delay), body.unseen or body.snooze or body.interrupted
     return Nack(message_id_of(body.msg_id), body.receipt, delay_ms, unseen, body.reason or "", body.hold or "")
 
 

@@ -22,6 +22,7 @@ from .replicated.limits import (
     PER_SECOND_MIN,
     RETRY_FACTOR_MAX,
 )
+from .replicated.state import PLAIN
 
 Concurrency = Annotated[int, Meta(ge=0, le=CONCURRENCY_MAX)]
 PerSecond = Annotated[float, Meta(ge=0, le=PER_SECOND_MAX)]
@@ -33,7 +34,7 @@ Default = Literal["default"]
 #: The settings that accept `Default`, with their names in `QueueSettings`.
 _OPTIONAL = {
     "max_bytes": "max_bytes", "max_dead": "max_dead", "max_dead_bytes": "max_dead_bytes", "dead_ttl": "dead_ttl_ms",
-    "retry_delay": "retry_ms", "retry_delay_max": "retry_ms_max",
+    "retry_delay": "retry_ms", "retry_delay_max": "retry_ms_max", "group_concurrency": "group_concurrency",
 }  # fmt: skip
 #: The settings that a request with `group` may have.
 _OF_A_GROUP = ("concurrency", "per_second", "burst", "paused")
@@ -77,7 +78,7 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
         Burst | None, Meta(description="deliveries at once after a pause; 0: those of 0.1 s, and at least 1")
     ] = None
     group_concurrency: Annotated[
-        Concurrency | None,
+        Concurrency | Default | None,
         Meta(description="messages of a group in flight; with 1, also one that waits for a retry; 0: no limit"),
     ] = None
     group_per_second: Annotated[PerSecond | None, Meta(description="`per_second` of each message group")] = None
@@ -124,7 +125,8 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
         concurrency=body.concurrency,
         per_second=body.per_second,
         burst=body.burst,
-        group_concurrency=body.group_concurrency,
+        # An older log version cannot unset it, so the command also has the default's value.
+        group_concurrency=PLAIN.group_concurrency if body.group_concurrency == "default" else body.group_concurrency,
         group_per_second=body.group_per_second,
         group_burst=body.group_burst,
         unset=tuple(stored for name, stored in _OPTIONAL.items() if getattr(body, name) == "default"),
@@ -145,7 +147,7 @@ def _check_limits(body: ConfigBody) -> None:
         if rate and rate < PER_SECOND_MIN:
             raise bad_request(f"The field `{name}` must be at least {PER_SECOND_MIN:f}, or 0 for no limit.")
     of_group = body.group_concurrency if body.group is None else body.concurrency
-    if body.queue.endswith(".fifo") and of_group not in (None, 1):
+    if body.queue.endswith(".fifo") and of_group not in (None, 1, "default"):
         raise bad_request(
             "A `.fifo` queue keeps the order of each message group, so a group's concurrency must be 1."
         )

@@ -11,7 +11,6 @@ import msgspec
 from msgspec import UNSET, Raw
 
 from mufakat_server.common.names import check_name
-from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE, refused
@@ -26,7 +25,6 @@ from mufakat_server.services.base.api.operation import (
     post,
 )
 from mufakat_server.services.base.replicated.command import Command, CommandResult
-from mufakat_server.services.base.replicated.versions import since
 
 from . import GROUP, bodies, listing, message_listing
 from .answers import (
@@ -45,6 +43,7 @@ from .answers import (
     Listed,
     Message,
     NotAllCurrent,
+    NotContinued,
     NotCurrent,
     NotExtended,
     NothingDelivered,
@@ -219,15 +218,6 @@ def _checked_source(call: Call[QueueMachine], body: bodies.DeqBody | bodies.Cons
     return source
 
 
-async def _check_supported(call: Call[QueueMachine], version: int) -> None:
-    """Raises NotKnownToAll unless the group has this log version."""
-    if call.node().machine.version < version:
-        # This node may only be behind.
-        await call.linearizable()
-        if call.node().machine.version < version:
-            raise NotKnownToAll()
-
-
 # Ending a delivery
 
 
@@ -243,18 +233,19 @@ async def _check_supported(call: Call[QueueMachine], version: int) -> None:
 )
 async def ack(
     call: Call[QueueMachine], body: bodies.AckBody
-) -> Acknowledged | AcknowledgedMany | NotCurrent | NotAllCurrent | NotKept:
+) -> Acknowledged | AcknowledgedMany | NotCurrent | NotAllCurrent | NotContinued | NotKept:
     """Acknowledge one or several messages.
 
-    The messages in `then` are enqueued atomically with the acknowledgement.
+    The messages in `then` are enqueued atomically with the acknowledgement, unless the message was cancelled.
     """
     if body.then is not None:
         asked = bodies.ack_then_of(body, _bounds(call))
         command = bodies.with_trace_headers(asked, body.then)
         sent = await send(call, command, [each.not_before for each in body.then], asked)
-        answer = to_answer(sent, Acknowledged, NotCurrent)
         update_unacked(call, asked)
-        return answer
+        if sent.get("reason") == "message_cancelled":
+            return to_answer(sent, Acknowledged, NotContinued)
+        return to_answer(sent, Acknowledged, NotCurrent)
     result = await _tracked(call, bodies.ack_of(body))
     if body.messages is not None:
         return to_answer(result, AcknowledgedMany, NotAllCurrent)
@@ -288,13 +279,13 @@ async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | N
     """
     asked = bodies.nack_of(body)
     command = fit_reason(call, asked)
-    # `asked` lacks the flags that depend on the log version, so a retry after an upgrade is the same request.
-    version, fields_since = call.node().machine.version, commands.Nack.FIELDS_SINCE
+    # `asked` lacks the flags that have come with later log versions, so a retry after an upgrade is the same request.
     if body.snooze or body.hold:
-        # In an older log version, `unseen` alone saves the attempt.
-        command = msgspec.structs.replace(command, unseen=True, snooze=version >= fields_since["snooze"])
-    elif body.delay is None and version >= fields_since["backs_off"]:
-        command = msgspec.structs.replace(command, backs_off=True)
+        command = msgspec.structs.replace(command, unseen=True, snooze=True)
+    else:
+        is_supported = call.node().machine.version >= commands.Nack.FIELDS_SINCE["interrupted"]
+        interrupted = body.interrupted and is_supported
+        command = msgspec.structs.replace(command, backs_off=body.delay is None, interrupted=interrupted)
     return to_answer(await _tracked(call, command, asked), GivenBack, NotCurrent)
 
 
@@ -343,7 +334,6 @@ async def cancel(call: Call[QueueMachine], body: bodies.CancelBody) -> Cancelled
     stay untouched.
     """
     command = bodies.cancel_of(body, call.context.settings.name_bytes_max)
-    await _check_supported(call, since(command))
     answer = done_of(await call.replicate(command), Cancelled)
     if isinstance(answer, Cancelled):
         for outcome, sent_id in zip(answer.results, body.msg_ids, strict=True):
@@ -369,7 +359,6 @@ async def config(call: Call[QueueMachine], body: ConfigBody) -> Configured | Cha
     counts them. With `group`, the request sets an exception for that message group.
     """
     command = configure_of(body, store_of(call.node()).queues, call.context.settings.name_bytes_max)
-    await _check_supported(call, since(command))
     if body.dry_run:
         removals = await preview(call, command) if isinstance(command, commands.Configure) else None
         return Configured(removes=removals or UNSET)

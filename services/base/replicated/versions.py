@@ -179,7 +179,15 @@ MARKS_SINCE = 22
 #: Queue: a new move takes only messages in its scope. Before, it also takes newer ones that are ahead of them.
 WALK_SINCE = 22
 
-# Version 23.
+# Version 23. Queue: `Nack.interrupted`.
+#: Queue: its own TTL makes a started message a dead letter, and an expired message in flight keeps its `dedup_id`.
+STARTED_KEPT_SINCE = 23
+#: Queue: the `AckThen` of a cancelled message enqueues nothing.
+CANCELLED_THEN_SINCE = 23
+#: Queue: a `group_concurrency` of 1 counts as set if a client has given it.
+CHOSEN_CONCURRENCY_SINCE = 23
+#: Queue: the raise to this version removes Amazon's default retention from the queues that SQS has created.
+CHOSEN_RETENTION_SINCE = 23
 #: Cache: only its writer declares a value a copy, and a group without a chosen policy protects all other writes.
 DECLARED_COPIES_SINCE = 23
 #: Lock: a lock remembers its last four periods that name a date.

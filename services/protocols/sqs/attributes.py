@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Configure
+from mufakat_server.services.queue.replicated.limits import SQS_RETENTION_MS
 from mufakat_server.services.queue.replicated.state import Queue
 
 from .addresses import arn_of
@@ -25,7 +26,7 @@ CREATED, MODIFIED = "CreatedTimestamp", "LastModifiedTimestamp"
 NUMBERS = {
     "DelaySeconds": (0, 900, 0),
     "MaximumMessageSize": (1_024, 1_048_576, 1_048_576),
-    "MessageRetentionPeriod": (60, 1_209_600, 345_600),
+    "MessageRetentionPeriod": (60, 1_209_600, SQS_RETENTION_MS // 1_000),
     "ReceiveMessageWaitTimeSeconds": (0, 20, 0),
     "VisibilityTimeout": (0, 43_200, 30),
     "KmsDataKeyReusePeriodSeconds": (60, 86_400, 300),
@@ -63,9 +64,10 @@ def attributes_of(queue: Queue) -> dict[str, str]:
     settings = queue.settings
     found = {name: str(number_of(queue, name)) for name in NUMBERS if not name.startswith("Kms")}
     found["VisibilityTimeout"] = str(settings.visibility_ms // 1_000)
-    # A queue that was not created through SQS may have no TTL. Report the maximum in that case.
-    longest_s = NUMBERS["MessageRetentionPeriod"][1]
-    found["MessageRetentionPeriod"] = str(settings.message_ttl_ms // 1_000 or longest_s)
+    # SQS has no value for an unlimited retention, so a queue without a TTL reports a time that it exceeds.
+    _, longest_s, default_s = NUMBERS["MessageRetentionPeriod"]
+    unset_s = default_s if settings.is_sqs else longest_s
+    found["MessageRetentionPeriod"] = str(settings.message_ttl_ms // 1_000 or unset_s)
     if settings.dead_letter_queue:
         to = arn_of(settings.dead_letter_queue)
         found["RedrivePolicy"] = json.dumps({"deadLetterTargetArn": to, "maxReceiveCount": settings.max_deliveries})
@@ -143,9 +145,10 @@ def new_queue(
 ) -> Configure:
     """Returns the command that creates a queue, with SQS's defaults. Raises `SqsError` for an invalid attribute.
 
-    Without a `RedrivePolicy`, the number of deliveries is unlimited, so no message becomes a dead letter.
+    Without a `RedrivePolicy`, the number of deliveries is unlimited, so no message becomes a dead letter. Without a
+    `MessageRetentionPeriod`, no message expires.
     """
-    usual = {each: str(NUMBERS[each][2]) for each in ("VisibilityTimeout", "MessageRetentionPeriod")}
+    usual = {"VisibilityTimeout": str(NUMBERS["VisibilityTimeout"][2])}
     command = configure_of(name, usual | dict(attributes), queues, now_s)
     labels = (*(command.labels or ()), (LABEL_PREFIX + CREATED, str(now_s)), *tags.items())
     return replace(command, labels=labels, max_deliveries=command.max_deliveries or 0, begins=True)

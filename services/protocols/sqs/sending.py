@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from mufakat_server.services.queue.admission.arrivals import FIFO
+from mufakat_server.services.queue.delivery.views import has_chosen_limit
 from mufakat_server.services.queue.local.sending import send
 from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch, rows_of
 from mufakat_server.services.queue.replicated.limits import HEADERS_BYTES_MAX
@@ -52,7 +53,8 @@ class SentFields(TypedDict, total=False):
 
 class PreparedMessage(NamedTuple):
     message: Enqueue
-    #: A copy of `message` whose headers lack the send time and the HTTP trace header.
+    #: A copy of `message` without what can differ in a retry: the send time, the HTTP trace header, and a
+    #: group that depends on the queue's limits.
     fingerprint: Enqueue
     result: SentFields
 
@@ -164,7 +166,10 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
         dedup_id=dedup_id,
         headers=headers.headers_of(attributes, noted | sent),
     )
-    return PreparedMessage(new, replace(new, headers=headers.headers_of(attributes, noted)), result)
+    fingerprint = replace(new, headers=headers.headers_of(attributes, noted))
+    if not group and params.message_group_id and has_chosen_limit(queue, params.message_group_id):
+        new = replace(new, group=params.message_group_id)
+    return PreparedMessage(new, fingerprint, result)
 
 
 def _content_bytes(params: shapes.MessageToSend) -> int:
@@ -214,7 +219,7 @@ def _check_fifo_ids(queue: Queue, params: shapes.MessageToSend, missing_code: st
 def _order_of(queue: Queue, params: shapes.MessageToSend) -> tuple[str, str]:
     """Returns the message group and the deduplication id of a message that has passed `_check_fifo_ids`.
 
-    Both are "" for a standard queue. Such a queue only passes the group id on to receivers, and does not order by it.
+    Both are "" for a standard queue. Its groups have no order, so they matter only under a limit.
     """
     group, dedup_id = params.message_group_id, params.message_deduplication_id
     for name, text in (("MessageGroupId", group), ("MessageDeduplicationId", dedup_id)):

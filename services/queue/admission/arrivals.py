@@ -9,12 +9,13 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import FIFO_SINCE
+from mufakat_server.services.base.replicated.versions import FIFO_SINCE, STARTED_KEPT_SINCE
 
 from ..replicated.commands import Enqueue
 from ..replicated.limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
-from ..replicated.messages import Details, new_message
+from ..replicated.messages import IN_FLIGHT, Details, Message, new_message
 from ..replicated.results import EnqueueBatchResult, ErrorResult
+from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .capacity import Capacity
 
@@ -149,8 +150,7 @@ def details_of(new: Enqueue, version: int) -> Details | None:
 def first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:
     """Returns the id of the message that has reserved `dedup_id` in this queue, or None.
 
-    Ignores the message `done_id`, which is being acknowledged. Also ignores an `until_done` message that has expired,
-    was cancelled or awaits a running purge. It will be removed, so the new message must not count as its duplicate.
+    Ignores the message `done_id`, which is being acknowledged.
     """
     queue = store.queues.get(name)
     if queue is None or queue.dedup is None:
@@ -161,7 +161,15 @@ def first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) ->
     for holder_id in queue.dedup.holders_of(dedup_id):
         message = store.messages.get(holder_id)
         # If `message` is None, this command is about to add it, so its reservation counts.
-        is_void = message is not None and (store.is_expired(queue, message) or store.is_purged(holder_id, message))
-        if holder_id != done_id and not is_void:
+        if holder_id != done_id and (message is None or not _is_void(store, queue, holder_id, message)):
             return holder_id
     return None
+
+
+def _is_void(store: QueueStore, queue: Queue, message_id: int, holder: Message) -> bool:
+    """Returns True if the holder of a `dedup_id` will not do its work, so that a new message is not its duplicate."""
+    if holder.is_cancelled or store.is_purged(message_id, holder):
+        return True
+    # Expiry does not stop a running job.
+    keeps_running = holder.state == IN_FLIGHT and store.version >= STARTED_KEPT_SINCE
+    return not keeps_running and store.is_expired(queue, holder)

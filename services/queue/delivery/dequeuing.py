@@ -11,6 +11,7 @@
 """
 
 from collections import deque
+from functools import partial
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DELIVERY_FACTS_SINCE, RUNNING_SINCE
@@ -80,7 +81,8 @@ class Dequeuer:
         wall_ms: int,
     ) -> list[DeliveryResult]:
         store, dispatcher = self._store, self._store.dispatcher
-        batch = Batch(source, deque() if command.several else None, finishes_groups=type(command) is Receive)
+        expire = partial(life_cycle.expire, store, context)
+        batch = Batch(source, expire, deque() if command.several else None, finishes_groups=type(command) is Receive)
         consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
         messages: list[DeliveryResult] = []
         size = 0
@@ -179,16 +181,15 @@ class Dequeuer:
     def pop(self, context: ApplyContext, command: Pop) -> DequeueResult:
         store, dispatcher = self._store, self._store.dispatcher
         queue = store.queues.get(command.queue)
-        if (
-            queue is None
-            or not dispatcher.deliverable(queue.name)
-            or not (found := dispatcher.next_message(Batch(queue)))
-        ):
+        if queue is None or not dispatcher.deliverable(queue.name):
+            return nothing_for(command)
+        batch = Batch(queue, partial(life_cycle.expire, store, context))
+        if not (found := dispatcher.next_message(batch)):
             return nothing_for(command)
         message_id, message = found
         store.drop(queue, message_id, message)
         if queue.scopes is not None:
-            dispatcher.on_delivered(context, Batch(queue), queue, message)
+            dispatcher.on_delivered(context, batch, queue, message)
         queue.counters.delivered += 1
         queue.counters.acknowledged += 1
         if message.deliveries:

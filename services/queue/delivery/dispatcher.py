@@ -6,7 +6,7 @@ The state machine calls `finish` after each command.
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
@@ -35,12 +35,16 @@ from .turns import Turns
 LIMITED_GROUP_COST = 2
 #: The same for the search of a prefix in a queue with dead letters.
 SKIPPING_COST = 10
+#: The same for an expired message that becomes a dead letter, in addition to its usual cost.
+DEAD_LETTER_COST = 4
 
 
 class Batch(Struct):
     """The progress of one command that delivers messages."""
 
     source: Queue | QueueSet
+    #: Ends an expired message that would be next (`life_cycle.expire`).
+    expire: Callable[[Queue, int, Message], None]
     #: The message groups that are in the batch and may add more messages to it. None allows one message per group.
     groups: deque[tuple[Queue, str]] | None = None
     #: True if those groups go ahead of the others.
@@ -72,12 +76,15 @@ class Dispatcher:
     def next_message(self, batch: Batch) -> Found | None:
         """Returns the next message of the batch, or None. The caller must deliver it, and then call `on_delivered`.
 
-        Drops expired messages on the way. It also returns None if the log entry has used up its `expiry_budget`.
+        Ends expired messages on the way. It also returns None if the log entry has used up its `expiry_budget`.
         """
         source, groups = batch.source, batch.groups
         found = self._next_of_groups(batch, groups) if groups and batch.finishes_groups else None
         if found is None:
-            found = self._next_of_set(source) if isinstance(source, QueueSet) else self._next_of_queue(source)
+            if isinstance(source, QueueSet):
+                found = self._next_of_set(batch, source)
+            else:
+                found = self._next_of_queue(batch, source)
         return self._next_of_groups(batch, groups) if found is None and groups else found
 
     def take_plain(self, queue: Queue, count_max: int, bytes_max: int) -> dict[int, Message]:
@@ -87,7 +94,7 @@ class Dispatcher:
             return {}
         return queue.lanes.take_plain(self._store.messages, count_max, bytes_max)
 
-    def _next_of_queue(self, queue: Queue, skips_dead: bool = False) -> Found | None:
+    def _next_of_queue(self, batch: Batch, queue: Queue, skips_dead: bool = False) -> Found | None:
         store = self._store
         first = self._first_job if skips_dead and queue.lanes.dead_letters else Lanes.first
         while (found := first(queue.lanes, store.messages)) is not None:
@@ -96,7 +103,8 @@ class Dispatcher:
             if may_expire and store.is_expired(queue, message):
                 # The periodic cleanup can miss such a message, because it checks only the head of the queue and
                 # drops a limited number of messages per log entry.
-                store.expire(queue, message_id, message)
+                store.expiry_budget -= DEAD_LETTER_COST if store.outlasts_ttl(message) else 0
+                batch.expire(queue, message_id, message)
             elif queue.scopes is None or message.details is None or not message.details.group:
                 return found
             else:
@@ -114,12 +122,12 @@ class Dispatcher:
         self._store.expiry_budget -= SKIPPING_COST
         return lanes.first_job(messages)
 
-    def _next_of_set(self, members: QueueSet) -> Found | None:
+    def _next_of_set(self, batch: Batch, members: QueueSet) -> Found | None:
         """A queue also uses up its turn if it finds only expired messages, so that a million of them do not delay
         the other queues."""
         skips_dead = not members.names and self._store.version >= DEAD_MARK_SINCE
         while (queue := self.turns.take_turn(members)) is not None:
-            if found := self._next_of_queue(queue, skips_dead):
+            if found := self._next_of_queue(batch, queue, skips_dead):
                 return found
             if self._store.expiry_budget <= 0:
                 break

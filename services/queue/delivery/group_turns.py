@@ -64,7 +64,8 @@ class GroupTurns:
         """Gives each noted group that is open an active message. Returns the queues that have got one.
 
         Expired messages at the head of a group are dropped on the way. Otherwise each of them would be activated
-        and dropped in a log entry of its own.
+        and dropped in a log entry of its own. One that becomes a dead letter is left to its deadline, because a
+        `dead_letter_queue` would add to `noted` during the loop.
         """
         store, now_ms = self._store, self._store.time_ms
         budget = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, store.expiry_budget)
@@ -92,7 +93,7 @@ class GroupTurns:
                 if message.state != READY:
                     break
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
-                if not may_expire or not left or not store.is_expired(queue, message):
+                if not (may_expire and left and store.is_expired(queue, message)) or store.outlasts_ttl(message):
                     groups.set_active(group, position, message.priority)
                     self._offer(queue, message_id, message, is_returned=is_ordered and message.receipt > 0)
                     if message.priority and not is_ordered:

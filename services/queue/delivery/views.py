@@ -103,6 +103,13 @@ def rival_priorities(store: QueueStore, queue: Queue, group: str, *, of_queue: b
 # The limits
 
 
+def has_chosen_limit(queue: Queue, group: str) -> bool:
+    """Returns True if a client has limited or paused this message group. The default concurrency does not count."""
+    settings = queue.settings
+    has_concurrency = settings.group_concurrency > 0 and settings.is_set("group_concurrency")
+    return has_concurrency or settings.group_per_second > 0 or exception_of(queue, group) != NO_EXCEPTION
+
+
 def limit_on(store: QueueStore, queue: Queue, group: str, now_ms: int) -> LimitName | None:
     """Returns the limit that holds back a ready message of this group, or None if only a consumer is missing."""
     if obstacle := _recent_obstacle(store, queue, QUEUE, now_ms):

@@ -17,7 +17,6 @@ from msgspec.structs import asdict
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.wire import pack_large
 from mufakat_server.services.base.api.answers import NotDone
-from mufakat_server.services.base.replicated.versions import MARKS_SINCE
 
 from ..delivery.views import NO_EXCEPTION, exception_of
 from ..replicated.state import PLAIN, Queue
@@ -40,7 +39,7 @@ class Changed(NotDone, kw_only=True):
 
 
 class Mark(NamedTuple):
-    #: The next unused message id. 0 if the log version had no marks yet, so that each request with it fails.
+    #: The next unused message id. 0 in a mark from before `MARKS_SINCE`, so that each request with it fails.
     before_id: int
     #: The receipt of the next delivery.
     before_receipt: int
@@ -48,7 +47,7 @@ class Mark(NamedTuple):
 
 
 def mark_of(store: QueueStore) -> str:
-    return f"{store.next_id if store.version >= MARKS_SINCE else 0}.{store.next_receipt}.{store.last_stamp}"
+    return f"{store.next_id}.{store.next_receipt}.{store.last_stamp}"
 
 
 def parse_mark(text: str | UnsetType) -> tuple[int, ...]:

@@ -18,14 +18,14 @@ from typing import NamedTuple
 
 from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.limits import Limits
-from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, KNOWN
+from mufakat_server.services.base.replicated.versions import KNOWN
 
 from ..admission.capacity import unset_max_bytes
 from ..admission.dead_letters import fullest
 from ..delivery import group_views, views
 from ..delivery.views import HELD_UP, LimitName
 from ..replicated.limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
-from ..replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, NO_DETAILS, Details, Failure, Message
+from ..replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, NO_DETAILS, Details, Message
 from ..replicated.state import Queue, QueueSettings, iter_sorted
 from ..replicated.store import QueueStore
 from . import by_group
@@ -43,8 +43,6 @@ from .query_results import (
 SCANNED_MAX = 10_000
 #: Maximum number of payloads that one search reads from disk.
 UNCHECKED_MAX = 2_000
-#: The failure reason that a peek shows for a message whose visibility timeout expired.
-TIMED_OUT = "it was not acknowledged in time"
 #: The state names in the API, indexed by `State`.
 STATES: tuple[StateName, ...] = ("ready", "delayed", "in_flight", "dead")
 
@@ -204,7 +202,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
 
 def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
     """Returns the settings with the names and units of `/queue/config`."""
-    backs_off = shown.version >= BACKOFF_SINCE and not settings.is_set("retry_ms")
+    backs_off = not settings.is_set("retry_ms")
     dead = settings.dead_limits(shown.version)
     return {
         "visibility": settings.visibility_ms / 1000,
@@ -302,7 +300,7 @@ def peek(
             if isinstance(message.payload, PayloadRef):
                 unchecked += bool(contains)
             elif not any(map(message.payload.__contains__, needles)) and not (
-                in_reasons and details.failure is not None and contains in _reason_of(details.failure)
+                in_reasons and details.failure is not None and contains in details.failure.text
             ):
                 continue
             messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms, version))
@@ -419,9 +417,5 @@ def _add_details(shown: MessageResult, details: Details, now_ms: int) -> None:
             "ago_s": max(0, now_ms - failure.at_ms) / 1000,
             "consumer": failure.consumer or None,
             "node": failure.node or None,
-            "reason": _reason_of(failure) or None,
+            "reason": failure.text or None,
         }
-
-
-def _reason_of(failure: Failure) -> str:
-    return failure.reason or (TIMED_OUT if failure.is_late else "")

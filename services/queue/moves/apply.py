@@ -28,6 +28,7 @@ from ..admission.capacity import Capacity, quota
 from ..delivery import moving
 from ..inspection import by_group
 from ..inspection.preconditions import Mark, is_past
+from ..replicated import life_cycle
 from ..replicated.messages import NO_DETAILS, READY, Details, Message
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
@@ -211,19 +212,20 @@ def _next_in_scope(store: QueueStore, queue: Queue, scope: MoveScope) -> Head | 
 
 
 def _transfer(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord, head: Head) -> MoveRecord:
-    """Moves one message and returns the updated move. An expired message is dropped, as in a dequeue."""
+    """Moves one message and returns the updated move. An expired message ends, as in a dequeue."""
     context.spend(1)
     message_id, message = head
     if moving.maybe_withdraw(store, queue, message_id, message):
         return move
     if store.is_expired(queue, message):
-        store.expire(queue, message_id, message)
+        life_cycle.expire(store, context, queue, message_id, message)
         return move
     to = _target_of(store, move.said.to, message)
     if not isinstance(to, Queue):
         return replace(move, state="failed", trouble=to)
     ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
-    store.transfer(context, queue, message_id, message, to, _kept(context, message, to), ttl_ms, context.time_ms)
+    details = replace(_kept(context, message, to), has_started=store.outlasts_ttl(message))
+    store.transfer(context, queue, message_id, message, to, details, ttl_ms, context.time_ms)
     return replace(move, moved=move.moved + 1)
 
 

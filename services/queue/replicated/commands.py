@@ -196,7 +196,7 @@ class AckBatch(Command[AckBatchResult], frozen=True):
 
 
 class AckThen(Command[EnqueueBatchResult], frozen=True):
-    """Acknowledges a message and enqueues follow-up messages atomically."""
+    """Acknowledges a message and enqueues follow-up messages atomically. A cancelled message is only removed."""
 
     OP = "ack_then"
     DESCRIPTION = Description("queue.ack", "msg_id", numbered("message"))
@@ -256,7 +256,7 @@ class Nack(Command[NackResult], frozen=True):
 
     OP = "nack"
     DESCRIPTION = Description("queue.nack", "msg_id", numbered("message"))
-    FIELDS_SINCE: ClassVar = {"reason": 7, "hold": 18, "backs_off": 19, "snooze": 22}
+    FIELDS_SINCE: ClassVar = {"reason": 7, "hold": 18, "backs_off": 19, "snooze": 22, "interrupted": 23}
     msg_id: int
     receipt: str | None = None
     delay_ms: int = 0
@@ -270,6 +270,8 @@ class Nack(Command[NackResult], frozen=True):
     backs_off: bool = False
     #: If true, the delivery does not count, and the message goes behind the others (`life_cycle.snooze`).
     snooze: bool = False
+    #: Only with `unseen`: the job has started, although the delivery does not count (`Message.has_started`).
+    interrupted: bool = False
 
 
 class GiveBack(Command[CommandResult], frozen=True):

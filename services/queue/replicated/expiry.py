@@ -16,10 +16,14 @@ queues that the entry changed.
 
 from collections.abc import Iterable, Iterator
 
+from msgspec.structs import replace
+
+from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
 
 from ..delivery.views import oldest_ids
-from .limits import FORGET_EVERY_MS, IDLE_MS, ROOM_IDLE_MS
+from . import life_cycle
+from .limits import FORGET_EVERY_MS, IDLE_MS, ROOM_IDLE_MS, SQS_RETENTION_MS
 from .messages import Message
 from .state import Queue
 from .store import QueueStore
@@ -28,14 +32,15 @@ from .store import QueueStore
 AT_ONCE_MS = 1
 
 
-def advance(store: QueueStore, count_max: int) -> int:
+def advance(store: QueueStore, context: ApplyContext, count_max: int) -> int:
     """Cleans up the queues that are due. Drops at most twice `count_max` items and returns their number."""
     dropped = 0
     while dropped < count_max and (name := store.queue_calendar.pop_due(store.time_ms)) is not None:
         queue = store.queues[name]
         store.set_due(queue, 0)
         store.changed_queues[queue] = None
-        dropped += _drop_dead(store, queue, count_max - dropped) + _drop_old(store, queue, count_max - dropped)
+        left = count_max - dropped
+        dropped += _drop_dead(store, queue, left) + _drop_old(store, context, queue, left)
         dropped += _forget_ids(store, queue, count_max - dropped)
     return dropped
 
@@ -105,6 +110,14 @@ def use_version(store: QueueStore, version: int) -> None:
         update_due_times(store)
 
 
+def unset_sqs_retention(store: QueueStore) -> None:
+    """Removes the `message_ttl` that `CreateQueue` has set by default. A client's equal value looks the same."""
+    for queue in store.queues.values():
+        if queue.settings.message_ttl_ms == SQS_RETENTION_MS and queue.settings.is_sqs:
+            store.set(queue, replace(queue.settings, message_ttl_ms=0))
+    update_due_times(store)
+
+
 def _times_due(store: QueueStore, queue: Queue) -> Iterator[int]:
     if queue.dead:
         limits = queue.settings.dead_limits(store.version)
@@ -147,10 +160,10 @@ def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:
     return dropped
 
 
-def _drop_old(store: QueueStore, queue: Queue, count_max: int) -> int:
+def _drop_old(store: QueueStore, context: ApplyContext, queue: Queue, count_max: int) -> int:
     dropped = 0
     while dropped < count_max and (old := next(_too_old(store, queue), None)) is not None:
-        store.expire(queue, *old)
+        life_cycle.expire(store, context, queue, *old)
         dropped += 1
     return dropped
 

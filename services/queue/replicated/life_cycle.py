@@ -38,6 +38,8 @@ from .store import QueueStore
 
 #: The reason in a dead letter whose last attempt timed out. Snapshots store it.
 LAST_ATTEMPT_REASON = "the consumer crashed or disconnected during the last attempt"
+#: The reason in a dead letter whose own TTL has ended. The reason of its last failure follows. Snapshots store it.
+TTL_REASON = "the message's ttl ended after its job had started"
 
 
 def cancel(store: QueueStore, queue: Queue, message_id: int, message: Message) -> None:
@@ -65,6 +67,7 @@ def requeue(
     delay_ms: int = 0,
     *,
     unseen: bool = False,
+    is_interrupted: bool = False,
     backs_off: bool = False,
     reason: str = "",
     is_late: bool = False,
@@ -73,13 +76,18 @@ def requeue(
     """Ends a delivery without an ack, and returns the name of the message's new state.
 
     `unseen` means that the delivery reached no consumer and does not count towards `max_deliveries`. `is_late`
-    means that the visibility timeout expired, and `is_abandoned` that the consumer disconnected. For `backs_off`,
-    see `Nack`.
+    means that the visibility timeout expired, and `is_abandoned` that the consumer disconnected. For
+    `is_interrupted` and `backs_off`, see `Nack`.
     """
     settings = queue.settings
     deliveries = message.deliveries - unseen
     if message.is_cancelled or store.is_expired(queue, message):
-        return _discard(store, queue, message_id, message)
+        back = _returned(message, READY, 0, unseen=unseen, is_interrupted=is_interrupted)
+        if not store.outlasts_ttl(back):
+            return _discard(store, queue, message_id, message)
+        failure = None if unseen else _failure(context, message, reason, is_late)
+        _dead_letter_by_ttl(store, context, queue, message_id, message, deliveries, failure)
+        return "dead"
     if is_late and message.is_last_attempt:
         dead_letter(store, context, queue, message_id, message, reason=LAST_ATTEMPT_REASON, is_late=is_late)
         return "dead"
@@ -89,7 +97,7 @@ def requeue(
     if (settings.retry_ms or backs_off) and not delay_ms and not unseen:
         delay_ms = settings.pause_ms(deliveries, backs_off=backs_off)
     state, due_ms = (DELAYED, context.time_ms + delay_ms) if delay_ms else (READY, 0)
-    back = message.moved(state, due_ms, message.receipt, deliveries)
+    back = _returned(message, state, due_ms, unseen=unseen, is_interrupted=is_interrupted)
     if not unseen and context.version >= UNANSWERED_SINCE:
         before, count = 0 if back.details is None else back.details.unanswered, 0
         if is_late or is_abandoned:
@@ -101,12 +109,18 @@ def requeue(
             count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
         if count != before:
             back = back.with_unanswered(count)
-    if not unseen and back.details is not None and back.details.snoozed_ms:
-        back = back.with_details(snoozed_ms=0)
     if reason:
         back = _with_failure(context, back, _failure(context, message, reason, is_late))
     store.move(queue, message_id, message, back)
     return "delayed" if delay_ms else "ready"
+
+
+def _returned(message: Message, state: int, due_ms: int, *, unseen: bool, is_interrupted: bool) -> Message:
+    """Returns the record of a message that waits again after a delivery."""
+    back = message.moved(state, due_ms, message.receipt, message.deliveries - unseen)
+    if not unseen and back.details is not None and back.details.snoozed_ms:
+        return back.with_details(snoozed_ms=0)
+    return back.with_details(has_started=True) if is_interrupted and message.expires_ms else back
 
 
 def snooze(store: QueueStore, context: ApplyContext, queue: Queue, message: Message, command: Nack) -> RequeuedState:
@@ -116,7 +130,7 @@ def snooze(store: QueueStore, context: ApplyContext, queue: Queue, message: Mess
     back = message.moved(DELAYED, context.time_ms + max(1, command.delay_ms), message.receipt, message.deliveries - 1)
     first_ms = (back.details or NO_DETAILS).snoozed_ms or max(1, context.time_ms)
     # The consumer has responded, so the message is no suspect.
-    back = back.with_details(snoozed_ms=first_ms, unanswered=0)
+    back = back.with_details(snoozed_ms=first_ms, unanswered=0, has_started=False)
     if command.hold and message.priority:
         # Otherwise the message would be the first again after each hold, and the others would never run.
         rivals = views.rival_priorities(store, queue, message.group, of_queue=command.hold == "queue")
@@ -157,6 +171,38 @@ def dead_letter(
     if reason or context.version >= FAILURES_SINCE:
         since_ms = context.time_ms if context.version >= AGES_SINCE else 0
         dead = dead.with_details(failure=_failure(context, message, reason, is_late), since_ms=since_ms, snoozed_ms=0)
+    _keep_dead(store, context, queue, message_id, message, dead)
+
+
+def expire(store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, message: Message) -> None:
+    """Ends a ready or delayed message that has expired. If its job may be half done, a dead letter shows that."""
+    if store.outlasts_ttl(message):
+        _dead_letter_by_ttl(store, context, queue, message_id, message, message.deliveries, None)
+    else:
+        store.expire(queue, message_id, message)
+
+
+def _dead_letter_by_ttl(
+    store: QueueStore,
+    context: ApplyContext,
+    queue: Queue,
+    message_id: int,
+    message: Message,
+    deliveries: int,
+    failure: Failure | None,
+) -> None:
+    """`failure` has ended the message's delivery just now. Without it, the last recorded failure is reported."""
+    last = failure or (message.details or NO_DETAILS).failure or _failure(context, message, "", is_late=False)
+    reason = f"{TTL_REASON}; its last failure: {last.text}" if last.text else TTL_REASON
+    dead = message.moved(DEAD, 0, message.receipt, deliveries).with_details(
+        failure=replace(last, at_ms=context.time_ms, reason=reason), since_ms=context.time_ms, snoozed_ms=0
+    )
+    _keep_dead(store, context, queue, message_id, message, dead)
+
+
+def _keep_dead(
+    store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, message: Message, dead: Message
+) -> None:
     queue.counters.dead_lettered += 1
     if not _forward_dead_letter(store, context, queue, message_id, message, dead):
         store.move(queue, message_id, message, dead)
@@ -201,13 +247,13 @@ def on_due(store: QueueStore, context: ApplyContext, message_id: int) -> None:
     elif message.state == DELAYED and message.due_ms <= context.time_ms:
         end_delay(store, context, queue, message_id, message)
     else:
-        store.expire(queue, message_id, message)
+        expire(store, context, queue, message_id, message)
 
 
 def end_delay(store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, message: Message) -> None:
-    """Makes a delayed message ready, or drops it if it has expired."""
+    """Makes a delayed message ready, unless it has expired."""
     if store.is_expired(queue, message):
-        store.expire(queue, message_id, message)
+        expire(store, context, queue, message_id, message)
         return
     ready = message.moved(READY, 0, message.receipt, message.deliveries)
     if ready.details is not None and ready.details.arrived_ms == ENDLESS_MS:

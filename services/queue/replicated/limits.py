@@ -161,6 +161,9 @@ BACKOFF_MS, BACKOFF_MS_MAX = 1_000, 300_000
 #: Replaces `dedup_bytes_max` before log version `HASHED_IDS_SINCE`. Each id counts as its text plus 300 bytes.
 TEXT_IDS_BYTES_MAX = 64 << 20
 
+#: Amazon's default `MessageRetentionPeriod`. SQS reports it while a queue has no `message_ttl`.
+SQS_RETENTION_MS = 4 * 86_400_000
+
 #: Default `dedup_window`, as in SQS, and the longest allowed window.
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 DEDUP_WINDOW_MS_MAX = 7 * 86_400_000

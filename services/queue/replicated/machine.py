@@ -24,6 +24,8 @@ from mufakat_server.services.base.replicated.room import Footprint
 from mufakat_server.services.base.replicated.versions import (
     BOUNDED_SINCE,
     CANCELLED_EXTEND_SINCE,
+    CANCELLED_THEN_SINCE,
+    CHOSEN_RETENTION_SINCE,
     DEAD_KEPT_SINCE,
     PAYLOAD_FILES_SINCE,
     STORED_VERSION_SINCE,
@@ -159,6 +161,8 @@ class QueueMachine:
             dead_letters.unset_old_default(self.limits)
         if version >= STORED_VERSION_SINCE:
             expiry.use_version(self.store, version)
+        if before < CHOSEN_RETENTION_SINCE <= version:
+            expiry.unset_sqs_retention(self.store)
 
     def has_ready(self, source: Source) -> bool:
         """Returns True if a dequeue would find a message."""
@@ -230,7 +234,7 @@ class QueueMachine:
                 life_cycle.on_due(store, context, message_id)
                 left -= 1
         if store.queues_due:
-            left -= expiry.advance(store, left)
+            left -= expiry.advance(store, context, left)
         if store.dead_bytes:
             left -= expiry.drop_dead_of_all(store, self._capacity.dead_bytes_max, left)
         if left < due_max:
@@ -392,6 +396,10 @@ class QueueMachine:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return {**message}
+        if message.is_cancelled and context.version >= CANCELLED_THEN_SINCE:
+            life_cycle.cancel(self.store, self.store.queues[message.queue], command.msg_id, message)
+            detail = "The message was cancelled. It is now removed, and the messages in `then` were not sent."
+            return {"ok": False, "reason": "message_cancelled", "detail": detail}
         messages = commands.messages_of(command)
         if command.dates_ms:
             messages = delays.with_dates(context, messages)
@@ -433,6 +441,7 @@ class QueueMachine:
             message,
             command.delay_ms,
             unseen=command.unseen,
+            is_interrupted=command.interrupted,
             backs_off=command.backs_off,
             is_abandoned=is_abandoned,
             reason=command.reason,
@@ -505,7 +514,7 @@ class QueueMachine:
             self.store.move(queue, message_id, message, msgspec.structs.replace(message, expires_ms=CANCELLED_MS))
             return "in_flight"
         if self.store.is_expired(queue, message):
-            # The message has expired and only waits for its removal.
+            # The message has expired and only waits for its deadline.
             return "not_found"
         if message.state == DEAD:
             return "dead" if name else "not_found"

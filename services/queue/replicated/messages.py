@@ -99,6 +99,11 @@ class Failure(msgspec.Struct, frozen=True, gc=False):
     #: True if the visibility timeout expired.
     is_late: bool = False
 
+    @property
+    def text(self) -> str:
+        """The reason for users, or "" if none is known. Dead letters store it after `TTL_REASON`."""
+        return self.reason or ("it was not acknowledged in time" if self.is_late else "")
+
 
 class Details(msgspec.Struct, frozen=True, gc=False):
     """Optional fields that most messages do not have. Snapshots store the fields in this order."""
@@ -139,6 +144,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     snoozed_ms: int = 0
     #: Orders the message's last change of its queue or state among all such changes (`inspection.preconditions`).
     stamp: int = 0
+    #: True if a message with its own TTL has started, but `deliveries` may not show it: after a drain or a move.
+    has_started: bool = False
 
     @property
     def reserved_id(self) -> str:
@@ -220,6 +227,13 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         if details.is_dead_letter is not None:
             return details.is_dead_letter
         return details.source != "" and details.failure is not None and details.failure.at_ms == details.arrived_ms
+
+    @property
+    def has_started(self) -> bool:
+        """True if the job of a ready or delayed message has run, and has not asked for a snooze or a hold since.
+        Such a job may be half done. Only a message with its own TTL records all such runs."""
+        details = self.details or NO_DETAILS
+        return details.has_started or (self.deliveries > 0 and not details.snoozed_ms)
 
     @property
     def counted_bytes(self) -> int:

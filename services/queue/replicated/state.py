@@ -15,6 +15,7 @@ from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.base.replicated.versions import (
     BACKOFF_SINCE,
+    CHOSEN_CONCURRENCY_SINCE,
     DEAD_KEPT_SINCE,
     DISK_LIMIT_SINCE,
     OWN_BUCKETS_SINCE,
@@ -57,6 +58,8 @@ _ID_RANGE = 1 << 64
 
 #: The settings that can be unset. An unset one stores its value of `PLAIN`, which applies only in older log versions.
 OPTIONAL = ("max_bytes", "max_dead", "max_dead_bytes", "dead_ttl_ms", "retry_ms", "retry_ms_max")
+#: The same from `CHOSEN_CONCURRENCY_SINCE` on. An unset `group_concurrency` is 1, but does not apply to SQS senders.
+_OPTIONAL_WITH_CONCURRENCY = (*OPTIONAL, "group_concurrency")
 
 #: Pairs of `(name, value)`, sorted by name.
 Labels = tuple[tuple[str, str], ...]
@@ -123,11 +126,11 @@ class QueueSettings(msgspec.Struct, frozen=True):
     group_concurrency: int = 1
     group_per_second: float = 0.0
     group_burst: int = 0
-    #: The `OPTIONAL` settings that were set to their stored default. `max_bytes` has `is_max_bytes_set` instead.
+    #: The optional settings that were set to their stored default. `max_bytes` has `is_max_bytes_set` instead.
     chosen: tuple[str, ...] = ()
 
     def is_set(self, name: str) -> bool:
-        """Returns True if an `OPTIONAL` setting is set. Older log versions did not record a choice of the default."""
+        """Returns True if an optional setting is set. Older log versions did not record a choice of the default."""
         return getattr(self, name) != getattr(PLAIN, name) or name in self.chosen
 
     def dead_limits(self, version: int) -> DeadLimits:
@@ -142,13 +145,14 @@ class QueueSettings(msgspec.Struct, frozen=True):
         given = {
             name: value for name in self.__struct_fields__ if (value := getattr(command, name, None)) is not None
         }
-        unset = {name: getattr(PLAIN, name) for name in OPTIONAL if name in command.unset}
+        optional = _OPTIONAL_WITH_CONCURRENCY if version >= CHOSEN_CONCURRENCY_SINCE else OPTIONAL
+        unset = {name: getattr(PLAIN, name) for name in optional if name in command.unset}
         changes = {**given, **unset, "labels": merged(self.labels, command.labels or ())}
         if "max_bytes" in changes and version >= DISK_LIMIT_SINCE:
             changes["is_max_bytes_set"] = "max_bytes" not in unset
         if version >= BACKOFF_SINCE:
             kept = {name for name in self.chosen if name not in changes}
-            new = {name for name in OPTIONAL if given.get(name) == getattr(PLAIN, name)}
+            new = {name for name in optional if given.get(name) == getattr(PLAIN, name)}
             changes["chosen"] = tuple(sorted((kept | new) - {"max_bytes", *unset}))
         return msgspec.structs.replace(self, **changes)
 

@@ -19,6 +19,7 @@ from mufakat_server.services.base.replicated.versions import (
     HASHED_IDS_SINCE,
     MARKS_SINCE,
     REQUEUE_SINCE,
+    STARTED_KEPT_SINCE,
     USE_ORDER_SINCE,
 )
 
@@ -322,6 +323,10 @@ class QueueStore:
         expires_ms = queue.expires_ms(message, self.version)
         return expires_ms != 0 and expires_ms <= self.time_ms
 
+    def outlasts_ttl(self, message: Message) -> bool:
+        """Returns True if the expiry of a ready or delayed message makes it a dead letter, instead of removing it."""
+        return message.expires_ms > 0 and self.version >= STARTED_KEPT_SINCE and message.has_started
+
     # Running sweeps
 
     def _spared(self, message: Message) -> Message:
@@ -367,6 +372,9 @@ class QueueStore:
         if message_id is None or message is None:
             return
         if message.state != IN_FLIGHT:
+            if self.outlasts_ttl(message) and not self.is_purged(message_id, message):
+                # Its overdue deadline makes it a dead letter. Until then, the id has two holders.
+                return
             self.drop(queue, message_id, message)
             if self.is_purged(message_id, message):
                 queue.counters.purged += 1

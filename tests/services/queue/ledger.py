@@ -49,6 +49,8 @@ class Account:
     is_cancelled: bool = False
     #: The deliveries in its queue that count towards `max_deliveries`.
     attempts: int = 0
+    #: True if a delivery has used an attempt or was interrupted, and no snooze has followed.
+    has_started: bool = False
     #: The start of its snoozes in a row, and the end of the latest one. The end is 0 during a snooze.
     snoozed_ms: int = 0
     woken_ms: int = 0
@@ -144,10 +146,12 @@ class Ledger:
         changed = [each for each in self.present.values() if records.get(each.id) != each.record]
         left = {each.id for each in changed if each.record.state == READY}
         moved = sum(records[each.id].queue != each.record.queue for each in changed if each.id in records)
-        for account in changed:
-            if account.id in left and account.id in records:
-                self._check_order(account, left)
-        self._check_moved_together([each for each in changed if each.id in left and each.id in records], records)
+        for account in filter(self._has_returned, changed):
+            account.has_started = self._has_started(account)
+        taken = [each for each in changed if each.id in left and each.id in records and not self._is_overdue(each)]
+        for account in taken:
+            self._check_order(account, left)
+        self._check_moved_together(taken, records)
         for account in changed:
             if account.id in records:
                 self._on_changed(account, records[account.id])
@@ -182,7 +186,7 @@ class Ledger:
             account.planned_ms = 0
             if not self._settings(account).is_sqs:
                 account.since_ms = now_ms
-        elif old.state == READY and new.queue != old.queue:
+        elif old.state == READY and new.queue != old.queue and not self._is_overdue(account):
             account.features.add("moves")
             (step,) = self._command.steps
             self.expect(self.store.moves.get(step.move_id).said.group in ("", old.group), "moved group", account)
@@ -191,6 +195,7 @@ class Ledger:
             account.since_ms, account.order = now_ms, (index, *(() if account.may_be_overtaken else order))
         elif new.state == DEAD or new.queue != old.queue:
             self.expect(self._has_failed(account), "dead letter", account)
+            self.expect(not self._is_overdue(account) or self._blames_ttl(account, new), "reason", new)
             account.features.add("dead_letters")
             account.since_ms, account.expires_ms, account.order = now_ms, 0, (index,)
         elif old.state == DEAD:
@@ -217,6 +222,8 @@ class Ledger:
             account.features.add("snoozes")
             account.attempts -= 1
             account.snoozed_ms, account.woken_ms = account.snoozed_ms or now_ms, 0
+        elif old.state == IN_FLIGHT != new.state and self._is_unseen(account):
+            account.attempts -= 1
         elif old.state == IN_FLIGHT != new.state:
             account.snoozed_ms = 0
         elif old.state == DELAYED and account.snoozed_ms:
@@ -231,6 +238,22 @@ class Ledger:
     def _is_snooze(self, account: Account) -> bool:
         return self._is_named(account, commands.Nack) and self._command.snooze
 
+    def _is_unseen(self, account: Account) -> bool:
+        return self._is_named(account, commands.Nack) and self._command.unseen
+
+    def _has_started(self, account: Account) -> bool:
+        """Returns `Account.has_started` for a message whose delivery ends in this entry."""
+        if not self._is_unseen(account):
+            return True
+        return not self._command.snooze and (self._command.interrupted or account.has_started)
+
+    def _is_overdue(self, account: Account) -> bool:
+        """Returns True if the message's own TTL has ended after its job had started."""
+        return account.has_started and 0 < account.expires_ms <= self.driver.time_ms
+
+    def _blames_ttl(self, account: Account, dead: Message) -> bool:
+        return "ttl" in dead.details.failure.reason or self._is_named(account, commands.Reject)
+
     def _is_named(self, account: Account, *kinds: type) -> bool:
         return isinstance(self._command, kinds) and self._command.msg_id == account.id
 
@@ -242,6 +265,8 @@ class Ledger:
 
     def _has_failed(self, account: Account) -> bool:
         is_last = 0 < self._settings(account).max_deliveries <= account.attempts and not self._is_snooze(account)
+        if self._is_overdue(account) and (account.record.state != IN_FLIGHT or self._has_returned(account)):
+            return True
         return self._has_returned(account) and (is_last or self._is_named(account, commands.Reject))
 
     def _is_expired(self, account: Account) -> bool:
@@ -266,12 +291,17 @@ class Ledger:
         if (
             (isinstance(command, commands.Purge) and self._purges_at_once(command, account))
             or (isinstance(command, commands.Cancel) and account.id in command.msg_ids and state in (READY, DELAYED))
-            or (account.is_cancelled and self._has_returned(account))
+            or (account.is_cancelled and (self._has_returned(account) or self._is_named(account, commands.AckThen)))
             or (self._is_stepped(account) and isinstance(self._stepping.step, commands.Purge))
             or (self._is_purged(account) and self._is_replaced(account, records))
         ):
             return "purged"
-        if self._is_expired(account) and (state != IN_FLIGHT or self._has_returned(account)):
+        is_dropped = self.store.queues[queue].counters.dead_dropped > self._removed[queue, "dead_dropped"]
+        if self._is_overdue(account):
+            # Only `max_dead` may remove it, after it has become a dead letter.
+            self.expect(is_dropped, "started job outlasts its ttl", account)
+        has_expired = self._is_expired(account) and (state != IN_FLIGHT or self._has_returned(account))
+        if has_expired and not (self._is_overdue(account) and is_dropped):
             return "expired"
         if state == DEAD or self._has_failed(account):
             failed_ms = account.since_ms if state == DEAD else self.driver.time_ms
@@ -324,12 +354,16 @@ class Ledger:
 
     def _check_command(self, answer: dict[str, Any], records: dict[int, Message]) -> None:
         command = self._command
+        is_cancelled = isinstance(command, commands.AckThen) and self._acknowledged().is_cancelled
         if isinstance(command, commands.Ack | commands.AckThen):
-            self.expect(answer["ok"] == (command.msg_id not in records), "ack", answer)
+            self.expect((answer["ok"] or is_cancelled) == (command.msg_id not in records), "ack", answer)
         match command:
+            case commands.AckThen() if is_cancelled and not answer["ok"]:
+                pass
             case commands.Enqueue():
                 self._on_sent(command, int(answer.get("msg_id", 0)), "duplicate" in answer)
             case commands.AckThen(messages=[fields], more=[more], dates_ms=[date_ms], until_started=[until_started]):
+                self.expect(not is_cancelled, "cancelled job sends nothing", answer)
                 sent = commands.Enqueue(*fields, *more, date_ms, until_started)
                 self._on_sent(sent, int(answer.get("msg_ids", [0])[0]), "duplicates" in answer, "then")
             case Fire(firings=[firing]):
@@ -361,7 +395,7 @@ class Ledger:
             return
         self.expect(not holders, "deduplication", holders)
         # A job may replace itself with a follow-up.
-        is_replacement = "then" in features and self._acknowledged_in() == sent.queue
+        is_replacement = "then" in features and self._acknowledged().record.queue == sent.queue
         self.expect(is_replacement or sent.queue not in self._stopped, "too many dead letters", sent)
         record = self.store.messages.get(id)
         assert record is not None and id not in self.present, (id, sent)
@@ -385,8 +419,8 @@ class Ledger:
         if sent.dedup_id and not sent.until_done:
             self._windows[sent.queue, sent.dedup_id] = account, now_ms + self._settings(account).dedup_window_ms
 
-    def _acknowledged_in(self) -> str:
-        return next(each.record.queue for each in self.accepted if each.id == self._command.msg_id)
+    def _acknowledged(self) -> Account:
+        return next(each for each in self.accepted if each.id == self._command.msg_id)
 
     def _holders(self, sent: commands.Enqueue) -> list[Account]:
         """Returns the messages that make `sent` a duplicate."""
@@ -400,7 +434,7 @@ class Ledger:
             and not (each.sent.until_started and each.record.state == IN_FLIGHT)
             and not each.is_cancelled
             and not self._is_purged(each)
-            and not self._is_expired(each)
+            and (each.record.state == IN_FLIGHT or not self._is_expired(each))
         ]
 
     def _check_moves(self, answer: dict[str, Any], left: set[int], moved: int) -> None:

@@ -54,7 +54,8 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
         return commands.GiveBack(tuple(delivered[-5:]), rng.random() < 0.5)
     if kind < 0.90:
         delay_ms, unseen = rng.choice((0, 0, 700, 3000)), rng.random() < 0.2
-        return commands.Nack(message_id, named, delay_ms, unseen, rng.choice(REASONS), backs_off=rng.random() < 0.5)
+        reason, backs_off, interrupted = rng.choice(REASONS), rng.random() < 0.5, unseen and message_id % 2 == 0
+        return commands.Nack(message_id, named, delay_ms, unseen, reason, "", backs_off, interrupted=interrupted)
     if kind < 0.92:
         return commands.Cancel((message_id, rng.randint(0, next_id + 1)), queue if next_id % 2 else "")
     if kind < 0.93:

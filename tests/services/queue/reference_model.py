@@ -2,6 +2,7 @@
 
 from itertools import takewhile
 from typing import Any
+from unittest.mock import ANY
 
 from mufakat_server.services.queue.replicated import commands
 
@@ -42,11 +43,11 @@ class ReferenceQueues:
             return False
         _, _, message = min(due, key=lambda entry: entry[:2])
         if message["state"] == "in_flight":
-            self._give_back(now_ms, message, is_answered=False)
+            self._give_back(now_ms, message, is_answered=False, is_late=True)
         elif message["state"] == "delayed" and not message["date"] and message["due"] <= now_ms:
             self._end_delay(now_ms, message)
         else:
-            self._drop(message)
+            self._expire(now_ms, message)
         return True
 
     def _too_old_or_too_many(self, now_ms: int, queue: str) -> dict[str, Any] | None:
@@ -135,6 +136,7 @@ class ReferenceQueues:
             "is_dead_letter": False,
             "first_ms": 0,
             "unanswered": 0,
+            "has_started": False,
         }
         self.next_id += 1
         self.messages.append(message)
@@ -150,7 +152,9 @@ class ReferenceQueues:
         there = [m for m in self.messages if (m["queue"], m["dedup_id"]) == (queue, dedup_id)]
         holders = [m for m in reversed(there) if m["state"] != "dead" and not m["source"]]
         for message in holders:
-            if not message["cancelled"] and not self._is_expired(now_ms, message):
+            if not message["cancelled"] and (
+                message["state"] == "in_flight" or not self._is_expired(now_ms, message)
+            ):
                 return message["id"]
         for message in holders[:1]:
             # The message is cancelled or expired, so it releases its `dedup_id`.
@@ -262,7 +266,10 @@ class ReferenceQueues:
         return {"ok": True}
 
     def on_ack_then(self, now_ms: int, command: commands.AckThen) -> dict[str, Any]:
+        is_cancelled = self._current(command)[0].get("cancelled")
         answer = self.on_ack(now_ms, commands.Ack(command.msg_id, command.receipt))
+        if answer["ok"] and is_cancelled:
+            return {"ok": False, "reason": "message_cancelled", "detail": ANY}
         return self.on_enq_batch(now_ms, command) if answer["ok"] else answer
 
     def on_ack_batch(self, now_ms: int, command: commands.AckBatch) -> dict[str, Any]:
@@ -275,6 +282,7 @@ class ReferenceQueues:
         if refusal:
             return refusal
         message["deliveries"] -= command.unseen
+        message["has_started"] |= command.interrupted
         delay_ms, settings = command.delay_ms, self.settings[message["queue"]]
         if command.backs_off and not (delay_ms or command.unseen) and settings["retry_ms"] is None:
             grown_ms = 1_000 * settings["retry_factor"] ** (message["deliveries"] - 2)
@@ -386,7 +394,24 @@ class ReferenceQueues:
 
     def _end_delay(self, now_ms: int, message: dict[str, Any]) -> None:
         message.update(date=0, since=now_ms, arrived=min(message["arrived"], now_ms))
-        (self._drop if self._is_expired(now_ms, message) else self._make_ready)(message)
+        if self._is_expired(now_ms, message):
+            self._expire(now_ms, message)
+        else:
+            self._make_ready(message)
+
+    def _expire(self, now_ms: int, message: dict[str, Any]) -> str:
+        if not (message["expires"] and message["has_started"]):
+            self._drop(message)
+            return "expired"
+        consumer, cause = message["failure"] or (self._consumer_of(message), "")
+        message["consumer"] = (consumer, "")
+        reason = "the message's ttl ended after its job had started"
+        self._bury(now_ms, message, f"{reason}; its last failure: {cause}" if cause else reason)
+        return "dead"
+
+    @staticmethod
+    def _consumer_of(message: dict[str, Any]) -> str:
+        return message["consumer"][0] if message["state"] == "in_flight" and message["consumer"] else ""
 
     def ids(self, queue: str, state: str) -> list[int]:
         """Returns the message ids in a state. Ready messages are in delivery order, and others are sorted by id."""
@@ -503,7 +528,7 @@ class ReferenceQueues:
 
     def _bury(self, now_ms: int, message: dict[str, Any], reason: str) -> None:
         self._note_failure(message, reason)
-        message.update(state="dead", unanswered=0, since=now_ms)
+        message.update(state="dead", in_line=False, date=0, unanswered=0, since=now_ms)
         self._note(message)
         queue = message["queue"]
         to = self.settings[queue]["dead_letter_queue"]
@@ -552,14 +577,17 @@ class ReferenceQueues:
         unseen: bool = False,
         reason: str = "",
         is_answered: bool = True,
+        is_late: bool = False,
     ) -> str:
         settings = self.settings[message["queue"]]
         if message["cancelled"]:
             self._drop(message)
             return "cancelled"
+        message["has_started"] |= not unseen
         if self._is_expired(now_ms, message):
-            self._drop(message)
-            return "expired"
+            if not unseen:
+                self._note_failure(message, reason or "it was not acknowledged in time" * is_late)
+            return self._expire(now_ms, message)
         if settings["retry_ms"] and not delay_ms and not unseen:
             pause_ms = settings["retry_ms"] * settings["retry_factor"] ** (message["deliveries"] - 1)
             delay_ms = min(pause_ms, max(settings["retry_ms"], settings["retry_ms_max"] or 3_600_000))

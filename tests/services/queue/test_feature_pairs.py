@@ -53,3 +53,12 @@ def test_the_ledger_finds_the_known_bugs_of_log_version_8(pair, promise):
 )
 def test_the_ledger_finds_the_sweeps_of_log_version_9_that_undo_later_commands(feature, promise):
     assert any(promise in Workload((feature, "sweeps"), seed, version=9).run().broken for seed in range(10))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("feature", "promise"),
+    [("delays", "started job outlasts its ttl"), ("then", "cancelled job sends nothing")],
+)
+def test_the_ledger_finds_the_lost_and_the_surplus_jobs_of_log_version_22(feature, promise):
+    assert any(promise in Workload((feature,), seed, version=22).run().broken for seed in range(20))

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from msgspec.structs import astuple, replace
 
-from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, KNOWN
+from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, KNOWN, STARTED_KEPT_SINCE
 from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import commands
@@ -151,6 +151,8 @@ class Workload:
         elif self._uses("then", 0.5):
             fields = astuple(self._message())
             self._apply(commands.AckThen(id, None, (fields[:5],), (fields[5:9],), (fields[9],), (fields[10],)))
+        elif self._ledger.driver.version >= STARTED_KEPT_SINCE and self._newer_rng.random() < 0.15:
+            self._apply(commands.Nack(id, unseen=True, interrupted=self._newer_rng.random() < 0.5))
         elif self._rng.random() < 0.25:
             delay_ms = 700 if self._uses("delays", 0.5) else 0
             self._apply(commands.Nack(id, delay_ms=delay_ms, backs_off=self._ledger.driver.version >= BACKOFF_SINCE))

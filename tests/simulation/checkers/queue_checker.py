@@ -73,6 +73,12 @@ class MessageHistory:
         return is_acknowledged or bool(self.pops) or self.may_be_cancelled
 
     @property
+    def has_started(self) -> bool:
+        """True if a client got a delivery and did not snooze the last one. Its TTL must then make a dead letter."""
+        snoozed = {each.receipt for each in self.endings if each.is_snooze and each.ok is not False}
+        return bool(self.deliveries) and self.deliveries[-1].receipt not in snoozed
+
+    @property
     def may_be_cancelled(self) -> bool:
         return any(each.state != "not_found" for each in self.cancels)
 
@@ -305,7 +311,7 @@ class _Checker:
         missing = defaultdict(list)
         for life in self._lives.values():
             sent = life.sent
-            if sent is not None and sent.ttl_s is None and not life.is_gone:
+            if sent is not None and (sent.ttl_s is None or life.has_started) and not life.is_gone:
                 missing[sent.queue].append(life)
         popped = Counter(each.queue for each in self._record.untold if each.kind == "pop")
         for queue, lost in missing.items():

@@ -23,6 +23,14 @@ _ANNOUNCE = "self._announce(queue)"
 
 BUGS = (
     Bug(
+        "ttl_removes_a_started_job",
+        f"{_STORE}.outlasts_ttl",
+        "and message.has_started",
+        "and False",
+        group="queue",
+        symptom="a job that has failed or crashed vanishes without a dead letter",
+    ),
+    Bug(
         "delivery_to_nobody_stays_out",
         f"{_CONSUMING}:ask",
         "call.undo = partial(local.undelivered.requeue, result)",

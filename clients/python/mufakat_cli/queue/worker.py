@@ -286,10 +286,11 @@ def _failure(ended: Exit) -> str:
 def _consequence(message: Message[Any]) -> str:
     """Describes what happens to a message after its nack."""
     when = f"in {seconds(message.retry_delay)}" if message.retry_delay else "after the queue's backoff"
+    cause = "That was its last attempt" if message.is_last_attempt else "It has expired"
     return {
         "delayed": f"It will be redelivered {when}.",
         "ready": "It will be redelivered at once.",
-        "dead": "That was its last attempt, so it is now a dead letter.",
+        "dead": f"{cause}, so it is now a dead letter.",
         "expired": "It has expired, and will not be redelivered.",
         "cancelled": "It was cancelled, and will not be redelivered.",
     }.get(message.state_after_nack, "It will be redelivered if it has attempts left.")
