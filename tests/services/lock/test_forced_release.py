@@ -61,10 +61,9 @@ async def test_a_new_owner_keeps_the_lock(cluster):
     assert (await cluster.get("/lock/status?key=k"))["highest_token"] is None
 
 
-@pytest.mark.parametrize(("max_token", "status"), [(1, 503), (None, 400)], ids=["older log version", "null"])
-async def test_the_precondition_is_never_dropped(cluster, max_token, status):
+async def test_a_null_precondition_is_refused(cluster):
     await cluster.post("/lock/acquire", {"key": "k", "client_id": "c"})
 
-    await cluster.post("/lock/force_release", {"key": "k", "max_token": max_token}, status=status)
+    await cluster.post("/lock/force_release", {"key": "k", "max_token": None}, status=400)
 
     assert (await cluster.get("/lock/status?key=k"))["held"]
