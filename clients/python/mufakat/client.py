@@ -63,8 +63,8 @@ class Client(ClientBase):
             shared: hold the lock together with other shared holders.
             period: a label such as `2026-12-20`, for work that must run once per period. Once an `async with` block
                 has ended without an error, acquiring the lock with the same label raises `AlreadyDone`. With
-                `shared` or `slots`, all holders that have started by then do the work. A lock remembers only its
-                last period.
+                `shared` or `slots`, all holders that have started by then do the work. A lock remembers its last
+                four labels that name a date, and the last of its other labels.
             slots: use the lock as a semaphore with this many slots. If callers pass different numbers, the lowest
                 one among the holders and the caller applies.
             take: the number of slots to acquire atomically.

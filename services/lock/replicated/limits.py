@@ -39,14 +39,15 @@ LIMITS = (
     ),
     Limit(
         "bytes_max", 512 << 20, 1 << 20, 1 << 40,
-        "Bytes of all lock state: the names and values, plus 512 per hold, 640 per waiter, 240 per request and 320 "
-        "per done period.",
+        "Bytes of all lock state: the names and values, plus 512 per hold, 640 per waiter, 240 per request, 320 for "
+        "a lock's last done period and 160 for each earlier one.",
     ),
 )  # fmt: skip
 #: Maximum number of locks that one request can acquire together.
 LOCKS_MAX = 32
-#: A job can run once per *period*, such as a day. A record per key stores the last finished period. When these
+#: A job can run once per *period*, such as a day. A record per key stores the last finished periods. When these
 #: records exceed this fraction of `bytes_max`, a request with a `period` is rejected if its key has no record yet.
+#: The number of periods in a record then stops growing, so that the records leave room for holds.
 PERIODS_QUOTA = 1 / 4
 
 

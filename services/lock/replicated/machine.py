@@ -17,7 +17,7 @@ work that must run only once; a release can mark it as done. Each of these rules
   total among the holders and the request applies. So no client's limit is exceeded while it holds the lock.
 - An owner also conflicts with its own hold or waiter if it requests a different period or a lower total of slots.
 - After a period is done, waiting and new requests for that period get the result `done` instead of the lock. A key
-  remembers only its last done period. Current shared holders keep the lock.
+  remembers only a few done periods (see the module `periods`). Current shared holders keep the lock.
 - Every grant, even a shared one, gets a unique fencing token that is higher than all earlier tokens. The log index
   cannot serve as the token, because one entry may grant a key, remove the hold and grant the key again.
 - All times are cluster time (the clock in the log entries). A hold ends at `expires_ms`. A request times out at its
@@ -36,7 +36,7 @@ from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.room import Footprint
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, MIXED_SLOTS_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, DATED_PERIODS_SINCE, MIXED_SLOTS_SINCE
 
 from . import graph_view, queries, retries
 from .cancelling import cancel, drop_waiters
@@ -202,12 +202,11 @@ class LockMachine:
                 hold = tables.change_value(hold, command.value)
             return self._ask_again(context, hold, command)
         if command.period:
-            is_done = tables.periods.last(command.key, context.time_ms) == command.period
+            is_done = tables.periods.is_done(command.key, command.period, context.time_ms)
             if is_done or command.period in tables.done.get(command.key, ()):
                 return done()
-            periods_max = int(state.limit["bytes_max"] * PERIODS_QUOTA)
-            if tables.periods.bytes >= periods_max and command.key not in tables.periods:
-                return full("quota", "period_bytes_max", periods_max)
+            if tables.periods.bytes >= self._period_bytes_max and command.key not in tables.periods:
+                return full("quota", "period_bytes_max", self._period_bytes_max)
         if lock is not None:
             if hold is not None or is_waited_for(tables, context, lock, command) or not lock.admits(command, version):
                 if command.wait_ms <= 0:
@@ -260,7 +259,11 @@ class LockMachine:
     def _end_period(self, context: ApplyContext, hold: Hold, lock: Lock) -> None:
         """Marks the hold's period as done, rejects the waiters for that period, and then advances the wait list."""
         tables = self._tables
-        tables.bytes += tables.periods.add(hold.key, hold.period, context.time_ms)
+        if context.version >= DATED_PERIODS_SINCE:
+            may_grow = tables.periods.bytes < self._period_bytes_max
+            tables.bytes += tables.periods.add(hold.key, hold.period, context.time_ms, may_grow=may_grow)
+        else:
+            tables.bytes += tables.periods.replace(hold.key, hold.period, context.time_ms)
         if context.version >= BOUNDED_SINCE:
             tables.done[hold.key] = (*tables.done.get(hold.key, ()), hold.period)
             serve(self.state, context, hold.key, lock)
@@ -356,6 +359,10 @@ class LockMachine:
     @property
     def period_bytes(self) -> int:
         return self._tables.periods.bytes
+
+    @property
+    def _period_bytes_max(self) -> int:
+        return int(self.state.limit["bytes_max"] * PERIODS_QUOTA)
 
     def used(self) -> dict[str, int]:
         tables = self._tables

@@ -1,40 +1,66 @@
-"""Records, for each lock, the period whose work was completed most recently.
+"""Records, for each lock, the periods whose work was completed most recently.
 
 A period is a label such as "2026-01-31" for work that must run only once. A client marks it as done by releasing the
-lock with the flag `done`. A record older than 400 days is ignored, even if it is not removed yet. Each log entry
-removes a few old records, so unused keys disappear and the work per entry stays small.
+lock with the flag `done`. A date does not recur, so a lock remembers its last four labels that name one. Other
+labels, such as "am" and "pm", may recur, so it remembers only the last of them.
+
+A period that was done 400 days ago is ignored, even if it is not removed yet. Each log entry removes the records of a
+few locks that have only such periods, so unused keys disappear and the work per entry stays small.
 """
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from mufakat_server.common.structures.large_dict import NumberDict, TextDict
 from mufakat_server.services.base.replicated.limits import text_bytes
 
-#: How long a done period is remembered unless a newer one replaces it. Over a year, to support yearly jobs.
+#: How long a done period is remembered unless newer ones replace it. Over a year, to support yearly jobs.
 KEPT_MS = 400 * 24 * 3600 * 1000
+#: Maximum number of remembered periods of one lock that name a date.
+DATED_MAX = 4
 #: Maximum number of expired records that one log entry removes. That is enough: an entry adds at most 8 records.
 FORGOTTEN_PER_ENTRY_MAX = 8
-#: Measured memory use of one record, without its strings.
-OVERHEAD_BYTES = 320
+#: Measured memory use of a record with one period, and of each further period, without the strings.
+OVERHEAD_BYTES, EARLIER_OVERHEAD_BYTES = 320, 160
+
+#: A year together with a part of it. A year alone could be a time of day, such as 2030, and would then recur.
+#: Stored logs depend on this pattern, so it must never change.
+_DATE = re.compile(
+    r"""(?<!\d) (?:
+        (?:19|20)\d\d [-/._] \d{1,3} (?!\d)         # 2027-01, 2027/1/8, 2027-008
+      | (?:19|20)\d\d (?:0[1-9]|1[0-2])             # 202701, 20270108
+      | (?:19|20)\d\d -? [WwQq] \d                  # 2027-W01, 2027q1
+      | \d\d? [-/.] \d\d? [-/.] (?:19|20)\d\d (?!\d)  # 8.1.2027, 01/08/2027
+    )""",
+    re.ASCII | re.VERBOSE,
+)
+
+
+def names_a_date(period: str) -> bool:
+    return _DATE.search(period) is not None
 
 
 class Done(NamedTuple):
-    """The last done period of one lock. Snapshots store the fields in this order."""
+    """One done period of a lock. Snapshots store the fields in this order."""
 
     period: str
     #: When the period was marked as done, by the clock in the log entries.
     since_ms: int
 
 
+#: The done periods of one lock, oldest first. It is never empty.
+type Record = tuple[Done, ...]
+
+
 class DonePeriods:
-    """The replicated table of done periods by lock key, oldest first."""
+    """The replicated table of done periods by lock key, in the order of each key's last period."""
 
     __slots__ = ("_by_key", "_keys", "_last", "bytes")
 
     def __init__(self) -> None:
         #: Key -> (sequence number, record).
-        self._by_key: TextDict[tuple[int, Done]] = TextDict()
+        self._by_key: TextDict[tuple[int, Record]] = TextDict()
         #: Sequence number -> key, oldest record first.
         self._keys: NumberDict[str] = NumberDict()
         self._last = 0
@@ -45,19 +71,32 @@ class DonePeriods:
         """Returns True if the key has a record, even an expired one."""
         return key in self._by_key
 
-    def last(self, key: str, time_ms: int) -> str:
-        """Returns the last done period of the key, or "" if there is no recent record."""
-        _, done = self._by_key.get(key) or (0, None)
-        return "" if done is None or _is_old(done, time_ms) else done.period
+    def is_done(self, key: str, period: str, time_ms: int) -> bool:
+        return any(done.period == period for done in self._recent(key, time_ms))
 
-    def add(self, key: str, period: str, since_ms: int) -> int:
-        """Records a done period, replacing the key's previous record. Returns the increase of `bytes`."""
-        grown, done = -self._forget(key) if key in self._by_key else 0, Done(period, since_ms)
-        self._last += 1
-        self._keys[self._last] = key
-        self._by_key[key] = self._last, done
-        self.bytes += _bytes(key, done)
-        return grown + _bytes(key, done)
+    def last(self, key: str, time_ms: int) -> str:
+        """Returns the last done period of the key, or "" if there is no recent one."""
+        recent = self._recent(key, time_ms)
+        return recent[-1].period if recent else ""
+
+    def replace(self, key: str, period: str, time_ms: int) -> int:
+        """Records a done period, and forgets the key's other periods. Returns the increase of `bytes`."""
+        return self._store(key, (Done(period, time_ms),))
+
+    def add(self, key: str, period: str, time_ms: int, *, may_grow: bool) -> int:
+        """Records a done period. Returns the increase of `bytes`.
+
+        Args:
+            may_grow: if false, the key keeps at most as many periods as it has now.
+        """
+        recent, is_dated = self._recent(key, time_ms), names_a_date(period)
+        earlier = [done for done in recent if done.period != period]
+        alike = [done for done in earlier if names_a_date(done.period) == is_dated]
+        if len(alike) >= (DATED_MAX if is_dated else 1):
+            earlier.remove(alike[0])
+        elif not may_grow and len(earlier) == len(recent):
+            del earlier[:1]
+        return self._store(key, (*earlier, Done(period, time_ms)))
 
     def forget_old(self, time_ms: int) -> int:
         """Removes a bounded number of expired records. Returns the number of bytes freed."""
@@ -70,25 +109,44 @@ class DonePeriods:
 
     def has_old(self, time_ms: int) -> bool:
         oldest = next(self._keys.values(), None)
-        return oldest is not None and _is_old(self._by_key[oldest][1], time_ms)
+        return oldest is not None and _is_old(self._by_key[oldest][1][-1], time_ms)
 
-    def _forget(self, key: str) -> int:
-        """Removes the key's record. Returns the number of bytes freed."""
-        number, done = self._by_key[key]
+    def _recent(self, key: str, time_ms: int) -> list[Done]:
+        _, record = self._by_key.get(key) or (0, ())
+        return [done for done in record if not _is_old(done, time_ms)]
+
+    def _store(self, key: str, record: Record) -> int:
+        """Replaces the key's record. Returns the increase of `bytes`."""
+        before = self.bytes
+        if key in self._by_key:
+            self._forget(key)
+        self._last += 1
+        self._keys[self._last] = key
+        self._by_key[key] = self._last, record
+        self.bytes += _bytes(key, record)
+        return self.bytes - before
+
+    def _forget(self, key: str) -> None:
+        number, record = self._by_key[key]
         del self._by_key[key], self._keys[number]
-        size = _bytes(key, done)
-        self.bytes -= size
-        return size
+        self.bytes -= _bytes(key, record)
 
     def snapshot(self) -> Iterator[list[Any]]:
-        """Returns the records `["done", key, period, since_ms]` as they are at the time of the call."""
+        """Returns the records as they are at the time of the call. Each is `["done", key, period, since_ms]` for the
+        last period, followed by `[period, since_ms]` for each earlier one, oldest first."""
         keys, by_key = self._keys.copy(), self._by_key.copy()
-        return (["done", key, *by_key[key][1]] for key in keys.values())
+        records = ((key, by_key[key][1]) for key in keys.values())
+        return (["done", key, *record[-1], *map(list, record[:-1])] for key, record in records)
+
+    def restore(self, key: str, period: str, since_ms: int, *earlier: Sequence[Any]) -> int:
+        """Adds the fields of a record of `snapshot`. Returns the increase of `bytes`."""
+        return self._store(key, (*map(Done._make, earlier), Done(period, since_ms)))
 
 
 def _is_old(done: Done, time_ms: int) -> bool:
     return time_ms - done.since_ms >= KEPT_MS
 
 
-def _bytes(key: str, done: Done) -> int:
-    return OVERHEAD_BYTES + text_bytes(key) + text_bytes(done.period)
+def _bytes(key: str, record: Record) -> int:
+    overhead = OVERHEAD_BYTES + EARLIER_OVERHEAD_BYTES * (len(record) - 1)
+    return overhead + text_bytes(key) + sum(text_bytes(done.period) for done in record)

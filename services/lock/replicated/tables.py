@@ -62,7 +62,7 @@ class LockTables:
         self.hold_count = 0
         #: All waiters by id, in the order in which they also appear in the wait lists. Replicated.
         self.waiters: dict[str, Waiter] = {}
-        #: The last finished *period* of each lock: a label, such as a date, for work that must run once. Replicated.
+        #: The last finished *periods* of each lock: labels, such as dates, for work that must run once. Replicated.
         self.periods = DonePeriods()
         #: Keys whose wait lists are left for a later entry, because of the limit on grants. Ordered. Replicated.
         self.unmoved: dict[str, None] = {}
@@ -421,7 +421,7 @@ class LockTables:
             elif table == "waiter":
                 self.restore_waiter(decode_waiter(fields))
             elif table == "done":
-                self.bytes += self.periods.add(*fields)
+                self.bytes += self.periods.restore(*fields)
             elif table == "unmoved":
                 key, periods = fields
                 if periods:

@@ -4,7 +4,7 @@ import random
 
 from msgspec.structs import astuple, replace
 
-from mufakat_server.services.base.replicated.versions import KNOWN, MIXED_SLOTS_SINCE
+from mufakat_server.services.base.replicated.versions import DATED_PERIODS_SINCE, KNOWN, MIXED_SLOTS_SINCE
 from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
@@ -28,6 +28,7 @@ class Comparison:
         self.driver.joins, self.driver.version = joins, version
         self.twin = ReferenceLocks(swept_max)
         self.twin.mixes_slots = version >= MIXED_SLOTS_SINCE
+        self.twin.remembers_dates = version >= DATED_PERIODS_SINCE
         #: Number of steps after which an expired hold or waiter was still unswept.
         self.behind = 0
         #: Number of waiting acquires so far. It also serves as the waiter id.
@@ -60,6 +61,7 @@ class Comparison:
             self.step(0, "restore")
             self.driver.advance(0)
             self.twin.begin_mixing_slots()
+            self.twin.remembers_dates = True
         else:
             command = self.last = self.named(command)
             answer = self.driver.apply(command, passed_ms)
@@ -99,7 +101,7 @@ class Comparison:
         assert [([each._asdict() for each in place.listeners], *astuple(place)[-5:-1]) for place in places] == [
             (wait["requests"], wait["period"], wait["slots"], wait["take"], wait["many"][1:]) for wait in line
         ]
-        assert not any(place.period == self.twin.done_period(place.key) != "" for place in places)
+        assert not any(place.period in self.twin.done_periods(place.key) for place in places)
         for _, token, key, _, exclusive, *_ in holds:
             beside = [other for other in holds if other[2] == key and other[1] != token]
             beside = [other for other in beside if other[6] is None or other[6] > self.driver.time_ms]
@@ -165,7 +167,7 @@ def crowded(choose: random.Random, comparison: Comparison, ttls_ms=(None, None, 
         wait_ms = choose.choice([0, 5, 50, 500, 500])
         node = choose.choice(["node1", "node2"])
         ttl_ms = choose.choice(ttls_ms)
-        boot, period = choose.choice(["old", "new"]), choose.choice(["", "", "today", "today", "tomorrow"])
+        boot, period = choose.choice(["old", "new"]), choose.choice(["", "", "2026-12-20", "2026-12-20", "am"])
         slots = choose.choice([0, 0, 0, 2, 3, 3])
         take = choose.randint(1, slots or 1)
         exclusive = not slots and choose.random() < 0.4

@@ -39,8 +39,10 @@ class ReferenceLocks:
         self.line: list[dict] = []
         #: Keys with a wait list to serve again, for example because a waiter for several locks has left.
         self.left: list[str] = []
-        #: The last done period of each key, and the time when it was done.
-        self.done: dict[str, tuple[str, int]] = {}
+        #: False in the log versions in which a key remembers only its last period.
+        self.remembers_dates = True
+        #: For each key, all periods that were done and their times, oldest first.
+        self.done: dict[str, list[tuple[str, int]]] = {}
         #: Notifications to requests. `decided` has the final results of waiters.
         self.events: list[tuple[str, dict]] = []
         self.decided: list[tuple[str, dict]] = []
@@ -168,7 +170,7 @@ class ReferenceLocks:
         for hold in own:
             if (hold["exclusive"] or not command.exclusive) and not is_for_other:
                 return self.grant_again([hold], command, granted)
-        if command.period and command.period == self.done_period(command.key):
+        if command.period in self.done_periods(command.key):
             return {"ok": False, "reason": "done"}
         ahead = [wait for wait in self.line if wait["key"] == command.key]
         place = self.new_place(command) | {"key": command.key, "period": command.period, "slots": slots, "take": take}
@@ -343,15 +345,23 @@ class ReferenceLocks:
         self.serve(holds[0]["key"])
         return answer
 
+    def done_periods(self, key: str) -> list[str]:
+        """Returns the remembered periods, newest first. In these tests, a date begins with a digit."""
+        recent = [period for period, since_ms in self.done.get(key, ()) if self.now_ms - since_ms < periods.KEPT_MS]
+        distinct = [*dict.fromkeys(reversed(recent))]
+        dates = [period for period in distinct if period[0].isdigit()]
+        others = [period for period in distinct if period not in dates]
+        return [period for period in distinct if period in dates[:4] + others[:1]]
+
     def done_period(self, key: str) -> str:
-        period, since_ms = self.done.get(key, ("", 0))
-        return period if self.now_ms - since_ms < periods.KEPT_MS else ""
+        return next(iter(self.done_periods(key)), "")
 
     def end_period(self, hold: dict) -> dict:
         key, period = hold["key"], hold["period"]
         if not period:
             return {"ok": False, "reason": "bad_request"}
-        self.done[key] = (period, self.now_ms)
+        earlier = self.done.get(key, []) if self.remembers_dates else []
+        self.done[key] = [*earlier, (period, self.now_ms)]
         self.holds.remove(hold)
         for wait in [wait for wait in self.line if (wait["key"], wait["period"]) == (key, period)]:
             self.end_place(wait)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 #: The periods that follow the calendar, and the format of their names for `strftime`.
 FORMATS = {"hour": "%Y-%m-%dT%HZ", "day": "%Y-%m-%d", "week": "%G-W%V", "month": "%Y-%m"}
-#: The longest interval of `--every`. A lock remembers its last period for 400 days.
+#: The longest interval of `--every`. A lock remembers a done period for 400 days.
 EVERY_DAYS_MAX = 366
 
 _UNIT_WORD = r"(?:sec|second|min|minute|hr|hour|day|wk|week|mo|month|yr|year)s?"
@@ -38,8 +38,7 @@ class Period(NamedTuple):
     async def is_overtaken(self, client: ClientBase, key: str) -> bool:
         """Returns True if the next period is done, for example on a host whose clock is ahead. Needs the lock.
 
-        The caller then skips the job. A lock stores only one done period, so a run for Monday would overwrite
-        "Tuesday", and Tuesday's job would run again.
+        The caller then skips the job, so that Monday's job does not run after Tuesday's.
         """
         if self.following is None:
             return False
