@@ -1,15 +1,18 @@
 """Tests `lock run --once` and `lock acquire --period` near the start of a period."""
 
+import random
 import time
 from collections.abc import Callable, Iterator
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
+import click
 import pytest
 from click.testing import Result
 
 import mufakat
 import mufakat.sync
 from mufakat_cli.lock import periods, running
+from mufakat_server.services.lock.replicated.periods import names_a_date
 
 Call = Callable[..., str]
 
@@ -77,6 +80,9 @@ CALLS = {
     "a slow clock does not repeat a month": ("month", "02-01 00:00 ran, 01-31 23:59 skipped, 02-01 00:01 skipped"),
     "a slow clock does not repeat a day with a start": (
         "day --period-start 12:00", "03-02 12:00 ran, 03-02 11:59 skipped, 03-02 12:01 skipped",
+    ),
+    "a clock that is two days behind repeats no day": (
+        "day", "03-01 12:00 ran, 03-03 12:00 ran, 03-01 12:01 skipped, 03-03 12:01 skipped",
     ),
     "a clock that was far ahead stops no run": ("day", "09-01 00:00 ran, 03-01 00:00 ran, 03-02 00:00 ran"),
 }  # fmt: skip
@@ -187,6 +193,50 @@ def test_duration_is_rejected_as_a_label(cli, key, words, label):
     assert result.exit_code == 2 and "use --every" in result.stderr
 
 
-@pytest.mark.parametrize("label", ["2026w52", "2026-12-20", "run-15m", "4711"])
+@pytest.mark.parametrize("words", [("run", "--once"), ("acquire", "--period")])
+def test_time_of_day_is_rejected_with_the_option_of_the_command(cli, key, words):
+    result = cli("lock", *words, "02:00", key, *["true"] * (words[0] == "run"))
+
+    assert result.exit_code == 2 and f"use {words[1]} day" in result.stderr
+
+
+def test_each_time_of_day_is_rejected_as_a_label():
+    moments = [local("03-01 00:00") + timedelta(minutes=minutes) for minutes in range(0, 1_440, 15)]
+    forms = ("%H:%M", "%-H:%M", "%H:%M:%S", "%-I%p", "%-I:%M %p", "%Hh%M", "%H:%MZ", "%H:%M %Z", "T%H:%M%z", ":%M")
+    for label in ("2 a.m.", " 02:00", *(each.strftime(form) for each in moments for form in forms)):
+        with pytest.raises(click.UsageError, match=r"use --once day\. .* --period-start"):
+            periods.period_of(label, None)
+
+
+@pytest.mark.parametrize(
+    "label", ["1", "60", "0.5", "0200", "1800", "2000", "3600", "3600.0", "4711", "86400", "604800", "31536000"]
+)
+def test_number_of_seconds_is_rejected_as_a_label(label):
+    with pytest.raises(click.UsageError, match="use --every with a unit"):
+        periods.period_of(label, None)
+
+
+def test_each_date_is_a_label():
+    forms = (
+        "%Y", "%Y%m", "%Y.%m", "%Y%j", "%G%V", "%Y%m%d", "%y%m%d", "%d%m%Y", "%m%d%Y", "%m%Y", "%Y%m%d%H", "%s",
+        "%F", "%F %H:%M", "%FT%T", "%d.%m.%Y", "%d.%m", "%m/%d/%y", "%b %d", "%d %b %Y",
+    )  # fmt: skip
+    for days in range(0, 4_000, 13):
+        for label in map((local("01-01 02:00") + timedelta(days)).strftime, forms):
+            assert label == periods.period_of(label, None).name
+
+
+def test_a_lock_remembers_each_computed_label_as_a_date(monkeypatch):
+    choose = random.Random(1)
+    options = [(unit, start, None) for unit in ("day", "week", "month") for start in (None, "12:30")]
+    options += [("hour", None, None), ("hour", ":30", None), (None, None, "1s"), (None, None, "366d")]
+    for _ in range(200):
+        moment = datetime.fromtimestamp(choose.randrange(4_000_000_000), UTC)
+        monkeypatch.setattr(periods, "now", lambda moment=moment: moment)
+
+        assert all(names_a_date(periods.period_of(*each).name) for each in options), moment
+
+
+@pytest.mark.parametrize("label", ["2026w52", "19991231", "run-15m", "build-4711", "backup 02:00", "1.2.3"])
 def test_other_text_with_a_number_is_a_label(label):
     assert label == periods.period_of(label, None).name

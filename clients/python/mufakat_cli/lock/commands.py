@@ -110,7 +110,7 @@ def acquire_command(
         fields["ttl"] = ttl
     if value:
         fields["value"] = value
-    once = period_of(period, period_start, every)
+    once = period_of(period, period_start, every, option="--period")
     if slots is not None or take > 1:
         fields |= {"slots": slots, "take": take}
     # Ctrl-C is ignored once the lock is granted. Restore the current SIGINT handler when this command ends.
@@ -325,8 +325,8 @@ def force_release_command(cluster: Cluster, key: str, owner: str | None, max_tok
 @click.option(
     "--once",
     metavar="PERIOD",
-    help="Run only once per period: hour, day, week, month (by this host's clock), or any text with a number, such "
-    "as a date.",
+    help="Run only once per period: hour, day, week, month (by this host's clock), or a label with a number, such "
+    "as a date or build-42.",
 )
 @_PERIOD_START
 @_EVERY

@@ -28,6 +28,18 @@ _LIKE_A_DURATION = re.compile(
     r"|P(T?\d{1,3}[smhdwy])+|PT?(\d+[smhd])+|[\d,/ -]*\*.*",
     re.IGNORECASE,
 )
+#: Such as `02:00`, `:30`, `2am`, `14h30` or `02:00 UTC`.
+_LIKE_A_TIME = re.compile(
+    r"T?(\d?\d?(:\d\d){1,2}|\d\d?h\d\d|\d\d?([:.]\d\d){0,2} ?[ap]\.?m\.?)( ?[a-z]{1,5})?( ?[+-][\d:]+)?",
+    re.IGNORECASE,
+)
+#: A number of seconds, or a time such as `0200`. A longer number, such as a Unix time, exceeds every interval.
+_NUMBER = re.compile(r"\d{1,8}([.,]\d+)?")
+_MONTH, _DAY = r"(0[1-9]|1[0-2])", r"(0[1-9]|[12]\d|3[01])"
+#: The numbers that are dates: `2027`, `202701`, `2027.01`, `19991231`, `08012027`, `270108` and `8.01`.
+_NUMERIC_DATE = re.compile(
+    rf"20(?!00)\d\d[\d.]*|(\d\d){{1,2}}20(?!00)\d\d|(19|20)?\d\d{_MONTH}{_DAY}|(\d\d?)\.{_MONTH}"
+)
 
 
 class Period(NamedTuple):
@@ -49,8 +61,10 @@ def now() -> datetime:
     return datetime.now(UTC)
 
 
-def period_of(given: str | None, start: str | None, every: str | None = None) -> Period | None:
-    """Returns the period for `--once` (or `--period`), `--period-start` and `--every`.
+def period_of(
+    given: str | None, start: str | None, every: str | None = None, *, option: str = "--once"
+) -> Period | None:
+    """Returns the period for `option` (`--once` or `--period`), `--period-start` and `--every`.
 
     Raises:
         click.UsageError: an option is invalid.
@@ -65,17 +79,30 @@ def period_of(given: str | None, start: str | None, every: str | None = None) ->
         return None
     if given in FORMATS:
         return _calendar_period(given, now(), start)
+    _check_label(given, option)
+    return Period(given)
+
+
+def _check_label(given: str, option: str) -> None:
+    """Refuses a text that the user probably means as a rule, and would therefore pass in every call."""
     if not any(map(str.isdigit, given)):
         raise click.UsageError(
             f"The period {given!r} has no number, so it would never change, and the job would run only once. Use "
             "hour, day, week or month, or a text such as a date."
         )
-    if _LIKE_A_DURATION.fullmatch(given):
-        raise click.UsageError(
-            f"The period {given!r} would be a label that never changes, so the job would run only once. To run it "
-            "once per interval, use --every, such as --every 15m. If you mean a label, put a word before it."
-        )
-    return Period(given)
+    text, daily = given.strip(), f"use {option} day. To start that day at another time, add --period-start HH:MM"
+    if _LIKE_A_DURATION.fullmatch(text):
+        advice = "once per interval, use --every, such as --every 15m"
+    elif _LIKE_A_TIME.fullmatch(text):
+        advice = f"once a day, {daily}"
+    elif _NUMBER.fullmatch(text) and not _NUMERIC_DATE.fullmatch(text):
+        advice = f"once per interval, use --every with a unit, such as --every 3600s. For once a day, {daily}"
+    else:
+        return
+    raise click.UsageError(
+        f"The period {given!r} would be a label that never changes, so the job would run only once. To run it "
+        f"{advice}. If you mean a label, put a word before it."
+    )
 
 
 def _interval(every: str, moment: datetime) -> Period:
