@@ -8,6 +8,7 @@ A task passes through these states::
 
     sent ──> received by a worker with free capacity ──the task ends──> acknowledged
                ^                   ├──it cannot be decoded──> dead letter
+               │                   ├──neither its result nor an error can be stored──> dead letter
                │                   ├──the worker does not know the task──> requeued after a backoff
                │                   ├──the worker shuts down──> requeued immediately
                └───────────────────┴──the worker dies──> requeued after `visibility`
@@ -19,6 +20,7 @@ Use `MufakatScheduler` instead of `TaskiqScheduler` to run several schedulers at
 """
 
 from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from inspect import iscoroutinefunction
 from typing import Any
@@ -39,22 +41,34 @@ from taskiq import (
 from taskiq.depends.progress_tracker import TaskProgress
 from taskiq.labels import LabelType
 
-from ._adapters import GROUP_LABEL, as_bytes, as_value, decoded, group_in, not_a_group, pause_after, retry_unknown
-from ._encoding import check_finite, encode
-from ._taskiq.deliveries import Deliveries, give_back
+from ._adapters import (
+    GROUP_LABEL,
+    as_bytes,
+    as_value,
+    decoded,
+    group_in,
+    logger,
+    not_a_group,
+    pause_after,
+    retry_unknown,
+)
+from ._encoding import check_finite
+from ._taskiq.deliveries import Deliveries, give_back, unsaved
 from ._taskiq.occurrences import Occurrence, Occurrences
 from ._taskiq.send_once import send_once
 from ._taskiq.threads import Threads
 from ._values import as_stored, from_stored
 from ._working.loop_watch import LoopWatch
 from .client import connect
-from .errors import MufakatError
-from .messages import Consumer, Message
+from .errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
+from .messages import Consumer, Message, reason_of
 
 #: Duration of one long poll of an idle worker.
 WAIT_SECONDS = 60.0
 #: Default TTL of a result.
 RESULT_SECONDS = 86_400.0
+#: Maximum length of the cause in the error that replaces a result.
+ERROR_CHARACTERS_MAX = 1_000
 
 
 #: The occurrence (one due time of a schedule) that `MufakatScheduler` is sending. The broker reads it from here,
@@ -227,14 +241,37 @@ class MufakatResultBackend[Returned](AsyncResultBackend[Returned]):
         self._ttl = ttl
 
     async def set_result(self, task_id: str, result: TaskiqResult[Returned]) -> None:
-        """Stores the result of a task. A result without a JSON form, such as NaN, is stored as an error."""
+        """Stores the result of a task. If it has no JSON form, or the cache refuses it, stores an error instead.
+
+        Raises:
+            MufakatError: the cache is unavailable, or refuses the error too. `MufakatBroker` then makes the task a
+                dead letter.
+        """
+        unsaved.set(None)
         try:
-            fields = _fields_of(result, "return_value")
-            encode(fields["error"])
-        except (TypeError, ValueError) as error:
-            failed = {"is_err": True, "return_value": None, "error": _plain_error(result.error or error)}
-            fields = result.model_copy(update=failed).model_dump(mode="json")
-        await self._results.put(task_id, fields, ttl=self._ttl, evictable=False)
+            await self._put_result_or_error(task_id, result)
+        except Exception as error:
+            unsaved.set(f"the task has run, but storing its result failed: {reason_of(error)}")
+            raise
+
+    async def _put_result_or_error(self, task_id: str, result: TaskiqResult[Returned]) -> None:
+        try:
+            await self._put_result(task_id, result)
+        except OutcomeUnknown, Unavailable:
+            raise
+        except Exception as error:
+            # A serializer runs the program's code, so it may raise any error.
+            logger.error("the result of task %s is replaced by an error: %s", task_id, reason_of(error))
+            failed = _failure(result, error)
+            # The labels may be the cause.
+            for each in (failed.model_copy(update={"labels": result.labels}), failed):
+                with suppress(TypeError, ValueError, Overloaded, Refused):
+                    return await self._put_result(task_id, each)
+            # A cache that is full of protected values still has room for a copy.
+            await self._put_result(task_id, failed, evictable=True)
+
+    async def _put_result(self, task_id: str, result: TaskiqResult[Any], *, evictable: bool = False) -> None:
+        await self._results.put(task_id, _fields_of(result, "return_value"), ttl=self._ttl, evictable=evictable)
 
     async def is_result_ready(self, task_id: str) -> bool:
         """Returns True if the result of the task is stored."""
@@ -275,9 +312,19 @@ def _fields_of(model: BaseModel, name: str) -> dict[str, Any]:
     return model.model_dump(mode="json")
 
 
-def _plain_error(error: BaseException) -> ValueError:
-    """Returns an error that JSON can carry. The text of the original may have a file name that is not UTF-8."""
-    return ValueError(f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode())
+def _failure(result: TaskiqResult[Any], cause: Exception) -> TaskiqResult[None]:
+    """Returns a small error that replaces a result. The task's own error matters more to its waiter than `cause`."""
+    text = f"The result cannot be stored: {_plain_text(cause)}" if result.error is None else _plain_text(result.error)
+    return TaskiqResult(is_err=True, return_value=None, execution_time=result.execution_time, error=ValueError(text))
+
+
+def _plain_text(error: BaseException) -> str:
+    """Returns a text that JSON can carry. The text of the error may have a file name that is not UTF-8."""
+    try:
+        text = f"{type(error).__name__}: {error}"
+    except Exception:
+        text = reason_of(error)
+    return text[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
 
 
 def _restored(fields: dict[str, Any], name: str) -> dict[str, Any]:

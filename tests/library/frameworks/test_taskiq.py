@@ -11,13 +11,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from taskiq import TaskiqMiddleware
+from taskiq import TaskiqMiddleware, TaskiqResult
 from taskiq.kicker import AsyncKicker
 from taskiq.receiver import Receiver
 
 from mufakat import _adapters, connect
-from mufakat.errors import Refused
+from mufakat.errors import Overloaded, Refused
 from mufakat.taskiq import MufakatBroker, MufakatResultBackend
+from mufakat.testing import simulated_cluster
 from tests.helpers import eventually
 from tests.library.adapters import Process, program, run
 from tests.library.scripted import LATE, given, scripted
@@ -226,3 +227,89 @@ async def test_task_that_a_stopping_worker_drops_is_requeued_without_an_attempt(
         await broker.shutdown()
 
         assert node.values_of("queue.nack", "unseen") == [True]
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError("no text")
+
+
+def nested(depth: int) -> list[Any]:
+    value: list[Any] = []
+    for _ in range(depth):
+        value = [value]
+    return value
+
+
+TOO_LARGE = 33 << 20
+#: The fields of a result that cannot be stored, and a part of the error that replaces it.
+UNSTORABLE = {
+    "large value": (lambda: {"return_value": "x" * TOO_LARGE}, "The result cannot be stored"),
+    "large error": (lambda: {"error": OSError("x" * TOO_LARGE)}, "OSError: xxx"),
+    "large label": (lambda: {"labels": {"a": "x" * TOO_LARGE}}, "The result cannot be stored"),
+    "no JSON form": (lambda: {"return_value": object()}, "The result cannot be stored"),
+    "label without a JSON form": (lambda: {"labels": {"a": object()}}, "The result cannot be stored"),
+    "surrogate": (lambda: {"return_value": "a\udcff"}, "The result cannot be stored"),
+    "deep value": (lambda: {"return_value": nested(5_000)}, "The result cannot be stored"),
+    "error without a text": (lambda: {"error": Unprintable(), "return_value": object()}, "Unprintable"),
+}
+
+
+@pytest.mark.parametrize(
+    "case", [pytest.param(each, marks=[pytest.mark.long] * each.startswith("large")) for each in UNSTORABLE]
+)
+async def test_result_that_cannot_be_stored_is_replaced_by_an_error(broker, key, case):
+    make, text = UNSTORABLE[case]
+    fields = {"is_err": False, "return_value": None, "execution_time": 1, "labels": {"a": "b"}} | make()
+
+    await broker.result_backend.set_result(key, TaskiqResult(**fields))
+
+    stored = await broker.result_backend.get_result(key)
+    assert stored.is_err and text in str(stored.error)
+    assert ({} if "label" in case else {"a": "b"}) == stored.labels
+
+
+def run_with_a_full_cache(policy: str | None) -> tuple[TaskiqResult[Any] | None, list[str]]:
+    """Runs one task. Returns its stored result, and the reasons of the dead letters."""
+
+    async def main(addresses: list[str]) -> tuple[TaskiqResult[Any] | None, list[str]]:
+        broker = MufakatBroker(addresses).with_result_backend(MufakatResultBackend(addresses))
+        async with connect(addresses) as client, aclosing(broker.listen()) as listening:
+            await client.ask("admin.set_limits", {"group": "cache", "limits": {"lines_max": 100}})
+            if policy is not None:
+                await client.ask("cache.set_eviction", {"policy": policy})
+            with pytest.raises(Overloaded):
+                for number in range(101):
+                    await client.cache().put(str(number), number)
+
+            @broker.task
+            async def answer() -> int:
+                return 42
+
+            task = await answer.kiq()
+            await asyncio.create_task(Receiver(broker).callback(await anext(listening)))
+
+            result = await task.get_result() if await task.is_ready() else None
+            dead = await client.ask("queue.peek", {"queue": "taskiq", "state": "dead"}, changes=False)
+            assert 0 == (await client.queue("taskiq").stats())["in_flight"]
+        await broker.shutdown()
+        return result, [each["failed"]["reason"] for each in dead["messages"]]
+
+    with simulated_cluster(1) as cluster:
+        return cluster.run(main(cluster.addresses))
+
+
+@pytest.mark.long
+def test_waiter_gets_an_error_if_the_cache_is_full():
+    result, dead = run_with_a_full_cache(None)
+
+    assert result is not None and result.is_err and "lines_max" in str(result.error)
+    assert [] == dead
+
+
+@pytest.mark.long
+def test_task_is_a_dead_letter_if_the_cache_refuses_the_error_too():
+    result, (reason,) = run_with_a_full_cache("noeviction")
+
+    assert result is None
+    assert reason.startswith("the task has run, but storing its result failed: Overloaded")

@@ -3,11 +3,15 @@
 taskiq can only acknowledge a message. If a middleware raises an error, or if the worker stops before it starts a
 task, taskiq drops the message without telling the broker. So this module observes the asyncio task that reads the
 message's `data`, which is the first step of its processing.
+
+taskiq also acknowledges a task whose result the backend has failed to store. The backend therefore reports that error
+through `unsaved`, and the message becomes a dead letter. A redelivery would repeat finished work.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 from weakref import WeakSet
 
@@ -18,6 +22,10 @@ from .._client_base import ClientBase
 from ..messages import Message, reason_of
 
 logger: logging.Logger = logging.getLogger("mufakat")
+
+#: Why the current task has no stored result. taskiq reads a message, stores its result and acknowledges it in one
+#: asyncio task.
+unsaved: ContextVar[str | None] = ContextVar("unsaved", default=None)
 
 
 class _Observed(AckableMessage):
@@ -47,6 +55,7 @@ class Deliveries:
             if message in self._unread:
                 self._unread.remove(message)
                 self._read.add(message)
+                unsaved.set(None)
                 if (reader := _current_task()) is not None:
                     reader.add_done_callback(on_reader_done)
                     self._on_begun(message, reader)
@@ -60,7 +69,12 @@ class Deliveries:
             self._unread.discard(message)
             if reader is not None:
                 reader.remove_done_callback(on_reader_done)
-            await acknowledge(message)
+            if (reason := unsaved.get()) is None:
+                await acknowledge(message)
+            else:
+                unsaved.set(None)
+                logger.error("%r becomes a dead letter: %s", message, reason)
+                await message.reject(reason=reason)
 
         self._unread.add(message)
         return _Observed(data=data, ack=ack, on_read=on_read)
