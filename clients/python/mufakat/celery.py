@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from importlib import import_module
 from importlib.util import find_spec
@@ -41,6 +41,7 @@ from ._celery.envelope import message_in, payload_of
 from ._celery.prefetch import Prefetcher, Waker, take_one
 from ._celery.routing import Declarations, RoutingChannel
 from ._celery.settling import Settler
+from ._celery.task_messages import expires_in_worker
 from ._celery.transient import Mailbox, TransientMessage, publish
 from ._connection.link import Unreachable
 from ._consuming.source import Source
@@ -59,7 +60,7 @@ TASK_SECONDS_MAX = 366 * 86_400.0
 #: Here it only tells when a silent worker counts as crashed, so a higher value can be lowered.
 VISIBILITY_SECONDS_MAX = 12 * 3_600.0
 
-#: A task is dropped unless its expiry is at least this long after its `eta`. This is the resolution of node clocks.
+#: A message is dropped unless its expiry is at least this long after its `eta`. Node clocks have this resolution.
 SOON_SECONDS = 0.001
 #: Expected maximum difference between the clocks of a sender and a node.
 SKEW_SECONDS_MAX = 60.0
@@ -272,20 +273,27 @@ class Channel(RoutingChannel):
 
     def _put(self, queue: str, message: Mapping[str, Any], *, is_exclusive: bool = False, **options: Any) -> None:
         properties, group = message["properties"], group_in(message["headers"])
-        eta = _eta(message)
-        delay = 0.0 if eta is None else max((eta - datetime.now(UTC)).total_seconds(), 0.0)
-        ttl = int(properties["expiration"]) / 1000 if properties.get("expiration") else None
-        if ttl is not None and ttl - delay < SOON_SECONDS:
-            # Drop the task, because it expires before it is due.
-            return
         declared = self._transport.declared
-        if mailbox := declared.mailbox_of(queue):
+        mailbox = declared.mailbox_of(queue)
+        eta, now = _eta(message), datetime.now(UTC)
+        delay = 0.0 if eta is None else max((eta - now).total_seconds(), 0.0)
+        ttl = int(properties["expiration"]) / 1000 if properties.get("expiration") else None
+        # The exclusive queue of a crashed program is never deleted, so its messages must expire.
+        is_temporary = is_exclusive or properties.get("delivery_mode") == TRANSIENT
+        if ttl is not None and not mailbox and expires_in_worker(message):
+            # Only a worker can tell the waiter that the task has expired, so the cluster must keep the task.
+            if ttl < delay:
+                eta, delay = now + timedelta(seconds=ttl), ttl
+            ttl = ttl + TRANSIENT_SECONDS if is_temporary else None
+        if ttl is not None and ttl - delay < SOON_SECONDS:
+            # Drop the message, because it expires before it is due.
+            return
+        if mailbox:
             publish(declared.site, declared.prefix, mailbox, message, ttl)
             return
         if reply_to := properties.get("reply_to"):
             properties["reply_to"] = declared.reply_address(reply_to)
-        # The exclusive queue of a crashed program is never deleted, so its messages must expire.
-        if ttl is None and (is_exclusive or properties.get("delivery_mode") == TRANSIENT):
+        if ttl is None and is_temporary:
             ttl = delay + TRANSIENT_SECONDS
         # Prefer to send the `eta` as a date, because a delay does not count down while the cluster is down. But a
         # node rejects a date that is beyond `ttl` or the maximum delay, and its clock may differ from ours. So send

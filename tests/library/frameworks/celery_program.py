@@ -14,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from celery import Celery, Task, chord
+from celery import Celery, Task, chord, group
 from kombu import Exchange, Queue, binding
 from kombu.common import Broadcast
 
@@ -80,6 +80,11 @@ def retries(self: Task) -> int:
     if self.request.retries < 2:
         raise self.retry(countdown=0.1)
     return self.request.retries
+
+
+@app.task(name="postpones", bind=True)
+def postpones(self: Task) -> None:
+    raise self.retry(countdown=1)
 
 
 @app.task(name="crashes", bind=True)
@@ -172,6 +177,20 @@ def revocation() -> dict[str, Any]:
     return {"confirmed": len(confirmed), "error": type(error).__name__, "runs": workers_of("revoked")}
 
 
+def expiry() -> dict[str, Any]:
+    """Returns the states of tasks that expire before they can start, alone and as parts of a workflow."""
+    late = note.si("expired").set(expires=0)
+    results = {
+        "alone": late.delay(),
+        "countdown": note.apply_async(("expired",), countdown=1, expires=0.3),
+        "retry": postpones.apply_async(expires=0.5),
+        "chain": (add.s(1, 2) | late.clone()).delay(),
+        "group": group(add.s(1, 2), late.clone()).delay().results[1],
+    }
+    until(lambda: all(each.ready() for each in results.values()))
+    return {"states": sorted({each.state for each in results.values()}), "runs": workers_of("expired")}
+
+
 def everything() -> dict[str, Any]:
     wait_for_workers()
     return {
@@ -183,6 +202,7 @@ def everything() -> dict[str, Any]:
         "chord": (chord((add.s(each, each) for each in range(10)), total.s()) | add.s(1)).delay().get(WAIT_SECONDS),
         "retries": retries.delay().get(WAIT_SECONDS),
         "revocation": revocation(),
+        "expiry": expiry(),
         "killed process": crashes.delay("process").get(WAIT_SECONDS),
     }
 

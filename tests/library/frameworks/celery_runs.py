@@ -25,6 +25,7 @@ EXPECTED = {
     "chord": 91,
     "retries": 2,
     "revocation": {"confirmed": 2, "error": "TaskRevokedError", "runs": []},
+    "expiry": {"states": ["REVOKED"], "runs": []},
     "killed process": {"redelivered": True},
 }
 

@@ -225,6 +225,21 @@ def test_revoked_and_expired_tasks_are_acknowledged(site, pool):
 
 
 @pytest.mark.nightly
+def test_task_that_crashes_its_worker_after_it_has_expired_is_a_dead_letter(site):
+    with site.worker(visibility=2) as worker:
+        site.send("first")
+        site.wait_for("end first")
+        site.send("crashed", "wait", expires=2)
+        site.wait_for("start crashed")
+        # No worker replies to this name, so the call outlasts the expiry.
+        assert [] == site.app.control.ping(["nobody@test"], timeout=2)
+        worker.kill()
+    site.wait_drained()
+
+    assert {"crashed"} == site.dead().keys()
+
+
+@pytest.mark.nightly
 @pytest.mark.parametrize("pool", POOLS)
 def test_warm_shutdown_acknowledges_the_running_task_and_requeues_the_rest(site, pool):
     for name in "abc":

@@ -189,28 +189,57 @@ def test_cancelled_consumer_cancels_its_pending_requests(url, key, mk):
     [
         {"expires": 0},
         {"expires": datetime.now(UTC) - timedelta(seconds=1)},
-        {"expires": 5, "countdown": 10},
+        {"expires": 0, "countdown": 3_600},
+        {"expires": 3_600},
     ],
-    ids=["at once", "a moment ago", "before it is due"],
+    ids=["at once", "a moment ago", "before it is due", "later"],
 )
-def test_task_that_expires_before_it_is_due_is_not_sent(app, key, mk, options):
-    """Like other brokers, the transport drops the task without an error."""
+@pytest.mark.parametrize("protocol", [1, 2])
+def test_cluster_keeps_a_task_with_expires_for_a_worker(app, key, mk, options, protocol):
+    """Only a worker can report the task as revoked."""
+    app.conf.task_protocol = protocol
+    app.send_task("some", **options | ({"countdown": None} if protocol == 1 else {}))
+
+    (task,) = mk.ask("queue.peek", {"queue": key}, changes=False)["messages"]
+
+    assert task["expires_in_s"] is None
+
+
+@pytest.mark.parametrize(
+    ("options", "ttl"),
+    [({"expiration": 60}, 60), ({"expires": 60, "delivery_mode": "transient"}, 60 + 86_400)],
+    ids=["unknown to workers", "transient"],
+)
+def test_task_keeps_an_expiry_that_no_worker_enforces(app, key, mk, options, ttl):
     app.send_task("some", **options)
 
-    assert not mk.queue(key).stats()["exists"]
+    (task,) = mk.ask("queue.peek", {"queue": key}, changes=False)["messages"]
+
+    assert ttl - 30 < task["expires_in_s"] <= ttl
+
+
+@pytest.mark.parametrize("body", [{"expires": "soon"}, [1], "text", b"\xff"])
+def test_request_that_is_no_task_keeps_its_expiry(url, key, mk, body):
+    with Connection(url) as connection:
+        for seconds in (0, 60):
+            connection.Producer().publish(body, routing_key=key, expiration=seconds, correlation_id="1")
+
+    (request,) = mk.ask("queue.peek", {"queue": key}, changes=False)["messages"]
+
+    assert 30 < request["expires_in_s"] <= 60
 
 
 def test_task_waits_in_the_cluster_until_it_is_due_or_expires(app, key, mk):
     year = 365 * 86_400
     app.send_task("some", countdown=10, expires=20)
+    app.send_task("some", countdown=year, expires=600)
     app.send_task("some", countdown=2 * year, expires=3 * year)
 
-    first, second = mk.ask("queue.peek", {"queue": key, "state": "delayed"}, changes=False)["messages"]
+    tasks = mk.ask("queue.peek", {"queue": key, "state": "delayed"}, changes=False)["messages"]
 
-    assert (9, 19) < (first["due_in_s"], first["expires_in_s"]) <= (10, 20)
-    # These times exceed the cluster's limit, so the worker has to check them itself.
-    assert second["due_in_s"] > year
-    assert second["expires_in_s"] is None
+    # The last time exceeds the cluster's limit, so the worker has to check it itself.
+    assert [each["due_in_s"] for each in tasks] == pytest.approx([10, 600, year + 86_400], abs=5)
+    assert {None} == {each["expires_in_s"] for each in tasks}
 
 
 def test_the_eta_of_a_task_is_sent_as_a_date(app, monkeypatch):

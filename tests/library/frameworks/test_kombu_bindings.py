@@ -10,7 +10,8 @@ from uuid import uuid4
 import pytest
 from celery import Celery
 from kombu import Connection, Consumer, Exchange, Queue
-from kombu.exceptions import ChannelError
+from kombu.common import Broadcast
+from kombu.exceptions import ChannelError, OperationalError
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
 from mufakat import sync
@@ -120,9 +121,61 @@ def test_task_waits_for_a_binding_unless_the_sender_has_just_warned(url, name, m
         producer = connection.Producer(exchange=Exchange(name))
         producer.publish(1, routing_key="late", headers={"task": "job"})
         producer.publish(2, routing_key="never")
-        producer.publish(3, routing_key="never", headers={"task": "job"})
+        with pytest.raises(OperationalError):
+            producer.publish(3, routing_key="never", headers={"task": "job"})
 
     assert (1, 1) == (len(pauses), mk.queue(name).stats()["ready"])
+
+
+class TestTaskWithoutABinding:
+    @pytest.fixture
+    def app(self, url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Celery]:
+        monkeypatch.setattr(routing, "BINDING_WAIT_SECONDS", 0)
+        with Celery(broker=url, set_as_current=False) as app:
+            yield app
+
+    @pytest.mark.parametrize("protocol", [1, 2])
+    @pytest.mark.parametrize("known_by", ["nothing", "declaration", "settings", "another binding"])
+    def test_each_send_to_a_direct_exchange_raises(self, app, url, name, known_by, protocol):
+        other = Queue(name, Exchange(name), "other")
+        app.conf.update(task_protocol=protocol, task_queues=[other] if known_by == "settings" else None)
+        if known_by == "another binding":
+            with Connection(url) as worker:
+                declared(worker, other)
+        declare = [other.exchange] if known_by == "declaration" else []
+
+        for _ in range(2):
+            with pytest.raises(OperationalError, match=f"exchange '{name}' with routing key 'video'"):
+                app.send_task("job", exchange=name, routing_key="video", declare=declare)
+
+    @pytest.mark.parametrize("known_by", ["declaration", "settings", "another binding"])
+    def test_topic_exchange_needs_no_subscriber(self, app, url, name, known_by, caplog):
+        other = Queue(name, Exchange(name, "topic"), "other.#")
+        app.conf.task_queues = [other] if known_by == "settings" else None
+        if known_by == "another binding":
+            with Connection(url) as worker:
+                declared(worker, other)
+        declare = [other.exchange] if known_by == "declaration" else []
+
+        app.send_task("job", exchange=name, routing_key="video", declare=declare)
+
+        assert f"dropped a message: no queue is bound to exchange '{name}'" in caplog.text
+
+    def test_broadcast_needs_no_running_worker(self, app, name, caplog):
+        """Celery does not declare the exchange of a broadcast."""
+        app.conf.task_queues = [Broadcast(name)]
+
+        app.send_task("job", queue=name)
+
+        assert f"dropped a message: no queue is bound to exchange '{name}'" in caplog.text
+
+    def test_deadletter_queue_keeps_the_task(self, app, name, mk):
+        app.conf.broker_transport_options = {"deadletter_queue": name}
+
+        with pytest.warns(UserWarning, match="could not be delivered"):
+            app.send_task("job", exchange=name, routing_key="video")
+
+        assert 1 == mk.queue(name).stats()["ready"]
 
 
 @pytest.mark.parametrize("suffix", [" ", "\n", "ü" * 120], ids=["space", "control", "long"])

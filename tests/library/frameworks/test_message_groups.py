@@ -172,7 +172,7 @@ async def test_taskiq_keeps_the_group_in_a_retry_and_a_requeue_but_not_in_a_chil
 
 @pytest.mark.parametrize(("ahead_s", "state"), [(3_600, "delayed"), (-3_600, "in_flight")])
 def test_worker_returns_an_early_task_without_using_an_attempt(app, node, key, monkeypatch, ahead_s, state):
-    # Release 0.3.0 sends a naive `eta` without a delay.
+    # The task arrives at once, as if the cluster's clock were ahead.
     monkeypatch.setattr("mufakat.celery._eta", lambda _: None)
     app.send_task("task", eta=(datetime.now(UTC) + timedelta(seconds=ahead_s)).replace(tzinfo=None))
     handled = []
@@ -183,3 +183,17 @@ def test_worker_returns_an_early_task_without_using_an_attempt(app, node, key, m
 
     assert len(handled) == shown["deliveries"] == (ahead_s < 0)
     assert ahead_s < 0 or 3_000 < shown["due_in_s"] <= 3_600
+
+
+@pytest.mark.parametrize(("expires", "state"), [(600, "delayed"), (-1, "in_flight")])
+def test_early_task_waits_only_until_it_expires(app, node, key, monkeypatch, expires, state):
+    monkeypatch.setattr("mufakat.celery._eta", lambda _: None)
+    app.send_task("task", countdown=3_600, expires=expires)
+    handled = []
+
+    with Connection(url_of(node)) as connection, mufakat.sync.connect(node) as mk:
+        early_tasks._receive(app, handled.append, connection.default_channel.basic_get(key))
+        (shown,) = wait_until(lambda: mk.ask("queue.peek", {"queue": key, "state": state}, changes=False)["messages"])
+
+    assert len(handled) == (expires < 0)
+    assert expires < 0 or 500 < shown["due_in_s"] <= 600

@@ -1,8 +1,8 @@
 """Keeps the tasks with an `eta` out of the timer of a Celery worker.
 
 Celery raises its prefetch limit for each task in that timer, and the task stays in flight. Enough such tasks would
-fill the subscription and stop the worker. A task arrives early if its `eta` exceeds the longest delay, or if an older
-version of the library has sent it with a naive `eta`.
+fill the subscription and stop the worker. A task arrives early if its `eta` exceeds the longest delay, or if the
+clocks of the worker and the cluster differ.
 """
 
 from collections.abc import Callable
@@ -29,23 +29,28 @@ def return_early_tasks(consumer: Any) -> None:
 
 
 def _receive(app: Any, handle: Callable[[Any], Any], message: Any) -> Any:
-    early_s = _seconds_until_due(app, message) if isinstance(message.channel, RoutingChannel) else 0.0
-    if early_s <= EARLY_SECONDS_MAX:
+    early_s = _seconds_until(app, message, "eta") if isinstance(message.channel, RoutingChannel) else None
+    if early_s is None or early_s <= EARLY_SECONDS_MAX:
         return handle(message)
+    # Celery revokes an expired task when it receives it, so the task need not wait longer than that.
+    if (expires_s := _seconds_until(app, message, "expires")) is not None:
+        if expires_s < 0:
+            return handle(message)
+        early_s = min(early_s, expires_s)
     message.channel.settle(message.delivery_tag, lambda taken: taken.give_back(min(early_s, DELAY_SECONDS_MAX)))
     # The message is settled, so this only makes kombu forget it.
     return message.ack()
 
 
-def _seconds_until_due(app: Any, message: Any) -> float:
-    """Reads the `eta` as Celery's `Request` does. Returns 0 if it is missing or invalid, which Celery handles."""
+def _seconds_until(app: Any, message: Any, header: str) -> float | None:
+    """Reads a date as Celery's `Request` does. Returns None if it is missing or invalid, which Celery handles."""
     try:
-        if eta := message.headers.get("eta"):
-            due: datetime = maybe_make_aware(maybe_iso8601(eta), app.conf.timezone)
+        if text := message.headers.get(header):
+            due: datetime = maybe_make_aware(maybe_iso8601(text), app.conf.timezone)
             return (due - datetime.now(UTC)).total_seconds()
     except AttributeError, OverflowError, TypeError, ValueError:
         pass
-    return 0.0
+    return None
 
 
 def _start_if_due(request: Any, **_: Any) -> None:

@@ -14,7 +14,7 @@ from secrets import token_hex
 from time import monotonic, sleep
 from typing import Any
 
-from kombu.exceptions import ChannelError
+from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport import base, virtual
 
 from .. import sync
@@ -24,6 +24,7 @@ from ..messages import END_SECONDS
 from . import bindings as _celery_bindings
 from .binding_store import Binding
 from .bindings import Bindings
+from .task_messages import configured_type_of, is_task
 from .transient import CACHE_REPLY_SUFFIX, is_generated, may_be_result_queue, publish
 
 #: Minimum interval between warnings about unroutable messages, per connection and exchange.
@@ -269,6 +270,13 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
             return bindings[0].type
         raise ChannelError(f"NOT_FOUND - no exchange {exchange!r}", (40, 10), "Channel.exchange_declare", "404")
 
+    def _is_direct(self, exchange: str) -> bool:
+        """Like kombu and Celery, takes an unknown exchange for a direct one."""
+        try:
+            return self._type_of(exchange) == "direct"
+        except ChannelError:
+            return configured_type_of(exchange) in (None, "direct")
+
     # Routing
 
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **options: Any) -> None:
@@ -280,12 +288,12 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
             # Derive the reply queue's name from the routing key, so that control commands need no stored binding.
             self._put(f"{routing_key}.{exchange}", message)
             return
-        # A worker told to consume a new queue replies before binding it, so poll briefly for a task's binding.
-        # Skip that after a recent warning about dropped messages, or each unroutable task would be slow to send.
-        waits = "task" in message["headers"] and self._declared.may_warn(exchange) and not self.deadletter_queue
-        give_up_s = monotonic() + (BINDING_WAIT_SECONDS if waits else 0)
+        begun_s = monotonic()
         while not self._route(message, exchange, routing_key or ""):
-            if monotonic() >= give_up_s:
+            # A worker told to consume a new queue replies before binding it, so poll briefly for a task's binding.
+            # Skip that after a recent warning about dropped messages, or each unroutable task would be slow to send.
+            waits = is_task(message) and self._declared.may_warn(exchange) and not self.deadletter_queue
+            if not waits or monotonic() - begun_s >= BINDING_WAIT_SECONDS:
                 self._on_unroutable(message, exchange, routing_key)
                 return
             sleep(BINDING_POLL_SECONDS)
@@ -309,12 +317,19 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         publish(self._declared.site, self._declared.prefix, exchange, message)
 
     def _on_unroutable(self, message: dict[str, Any], exchange: str, key: str) -> None:
-        """Drops the message, as Redis and RabbitMQ do. An error would break a publisher that has no subscriber."""
+        """Raises for a task that is meant for one worker. Drops other messages, as Redis and RabbitMQ do, because
+        an error would break a publisher that has no subscriber."""
         # As in kombu's other transports, the option `deadletter_queue` does not apply to a topic exchange.
         if self.deadletter_queue is not None and self.typeof(exchange).type == "direct":
             text = virtual.base.UNDELIVERABLE_FMT.format(exchange=exchange, routing_key=key)
             warnings.warn(virtual.base.UndeliverableWarning(text), stacklevel=1)
             self._put(self.deadletter_queue, message)
+        elif is_task(message) and self._is_direct(exchange):
+            # Celery documents this error for a failed send. After a `ChannelError`, kombu would reconnect and retry.
+            raise OperationalError(
+                f"The task was not sent, because no queue is bound to exchange {exchange!r} with routing key "
+                f"{key!r}. Start a worker that binds such a queue, or send the task with `queue=`."
+            )
         elif self._declared.may_warn(exchange):
             self._declared.warned_s[exchange] = monotonic()
             logger.warning("dropped a message: no queue is bound to exchange %r with routing key %r", exchange, key)
