@@ -20,7 +20,8 @@ def runs(driver: Driver, labels: str, key: str = "k") -> str:
     """Tries to run the job for each label, and returns those that ran. A short number is a day of January 2027."""
     ran = []
     for label in labels.split():
-        if driver.acquire("a", key=key, period=f"2027-01-{label:0>2}" if len(label) <= 2 and label.isdigit() else label)["ok"]:
+        period = f"2027-01-{label:0>2}" if len(label) <= 2 and label.isdigit() else label
+        if driver.acquire("a", key=key, period=period)["ok"]:
             driver.release("a", key, done=True)
             ran.append(label)
     return " ".join(ran)
