@@ -4,24 +4,35 @@
     admin:<ADMIN_TOKEN>
     client name=orders prefix=orders: token=<ORDERS_TOKEN>
 
-One invalid line makes the whole file invalid, because skipping the line would revoke its token.
+One invalid line makes the whole file invalid. Such a file adds no token, because its mistake may have widened the
+rights of an entry. It still revokes tokens (`remaining_in`), because a typo must not keep a deleted token valid.
 Error messages never quote the file, which is secret.
 """
 
 import re
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from .env_file import decoded_lines
-from .parsers import SettingsError
+from .parsers import SettingsError, parse_list
 from .placeholders import weakness_of
-from .tokens import Token, parse_entries, unnamed_in
+from .tokens import Prefixes, Token, parse_entries, unnamed_in
 
 FILE_VARIABLE = "MUFAKAT_AUTH_TOKENS_FILE"
 FILE_BYTES_MAX = 1 << 20
 
 #: A secret may contain `#`, but no space.
 _COMMENT = re.compile(r"(?:^|\s)#.*")
+
+
+class TooLarge(SettingsError):
+    """The file is readable, but invalid because of its size. `lines` are its complete lines within the limit."""
+
+    def __init__(self, path: str, lines: list[str]) -> None:
+        super().__init__(FILE_VARIABLE, f"{path} has more than {FILE_BYTES_MAX} bytes")
+        self.lines = lines
 
 
 def read_lines(path: str) -> list[str]:
@@ -34,9 +45,10 @@ def read_lines(path: str) -> list[str]:
             data = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise SettingsError(FILE_VARIABLE, f"{path} cannot be read: {error.strerror}") from error
+    lines = decoded_lines(data)
     if len(data) > FILE_BYTES_MAX:
-        raise SettingsError(FILE_VARIABLE, f"{path} has more than {FILE_BYTES_MAX} bytes")
-    return decoded_lines(data)
+        raise TooLarge(path, lines[:-1])
+    return lines
 
 
 def tokens_in(lines: Sequence[str], fixed: Sequence[Token], earlier: Sequence[str] = ()) -> tuple[Token, ...]:
@@ -45,9 +57,6 @@ def tokens_in(lines: Sequence[str], fixed: Sequence[Token], earlier: Sequence[st
     Args:
         earlier: the lines of the last valid version of the file. They show whether this version was cut.
     """
-    if not any(map(str.strip, lines)):
-        # A failed `command > file` leaves an empty file. That must not lock out every client.
-        raise SettingsError(FILE_VARIABLE, "the file is empty; if it should have no tokens, write a line with `#`")
     last = lines[-1]
     if last.strip() and any(each.startswith(last) and each[len(last) :].strip() for each in earlier):
         raise SettingsError(FILE_VARIABLE, f"line {len(lines)} seems cut; if it is complete, add a line break")
@@ -67,3 +76,19 @@ def tokens_in(lines: Sequence[str], fixed: Sequence[Token], earlier: Sequence[st
         except ValueError as error:
             raise SettingsError(FILE_VARIABLE, str(error)) from error
     return tuple(found.values())
+
+
+def remaining_in(lines: Sequence[str], fixed: Sequence[Token], current: Iterable[Token]) -> tuple[Token, ...]:
+    """Returns the `current` tokens that stay valid with an invalid file: the tokens `fixed` of the setting, and those
+    whose entry is unchanged."""
+    entries = set(map(_entry_of, fixed))
+    for line in lines:
+        for text in parse_list(_COMMENT.sub("", line)):
+            with suppress(ValueError):
+                entries.update(map(_entry_of, parse_entries(text, Counter())))
+    return tuple(token for token in current if _entry_of(token) in entries)
+
+
+def _entry_of(token: Token) -> tuple[str, str, Prefixes, str]:
+    """A default name is no part of the entry, because it depends on the other lines."""
+    return token.secret, token.role, token.prefixes, "" if token.has_default_name else token.name

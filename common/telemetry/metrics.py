@@ -129,7 +129,7 @@ class Metrics:
     mufakat_certificate_expires_timestamp_seconds = GaugeFamily(
         "Expiry of this node's certificate or of its CA, whichever is first, in Unix seconds", "listener"
     )
-    mufakat_token_file_valid = GaugeFamily("0 while the token file is unusable and the node keeps its last tokens")
+    mufakat_token_file_valid = GaugeFamily("0 while the token file is missing, unreadable or invalid")
     event_loop_lag_seconds = HistogramFamily("Delay of a timer in the event loop, sampled once per second")
     event_loop_pause_seconds = PauseFamily("Pauses of the event loop that delayed Raft by over 20 ms")
     mufakat_stalls_total = CounterFamily("Pauses of the event loop that delayed Raft by over 200 ms")

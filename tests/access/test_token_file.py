@@ -10,9 +10,11 @@ from structlog.testing import capture_logs
 
 from mufakat_server.common.settings.config import SettingsError
 from mufakat_server.common.settings.loading import load_settings
+from mufakat_server.common.settings.token_file import FILE_BYTES_MAX
 from mufakat_server.services.app import create_app, serve
 from mufakat_server.services.base.node import token_watch
 from mufakat_server.services.base.node.environment import SYSTEM
+from mufakat_server.services.protocols.http.routes import CONTEXT
 from tests.access.tools import ADMIN, CLIENT, LIMITED, OTHER, OWN, Site, User
 from tests.cluster.tools import free_node_port, free_port
 from tests.helpers import eventually
@@ -25,6 +27,7 @@ FIRST = f"client:{CLIENT.secret}\nreader:{READER.secret}\n"
 REVOKED = f"reader:{READER.secret}\n"
 CHANGES = {
     "revoked": REVOKED,
+    "revoked in an invalid file": f"cleint:{LIMITED.secret}\n{REVOKED}",
     "lower role": f"{REVOKED}reader:{CLIENT.secret}\n",
     "new prefix": f"{REVOKED}client prefix={OWN} token={CLIENT.secret}\n",
 }
@@ -51,9 +54,15 @@ class Node(Site):
         assert await client("AUTH", user.secret) == "OK"
         return client
 
+    def replace_file(self, text):
+        """The node reads the file very often here, so it could apply the empty file that `write_text` begins with."""
+        new = self.file.with_suffix(".new")
+        new.write_text(text)
+        new.replace(self.file)
+
     async def write(self, text):
         before = list(self.context.tokens)
-        self.file.write_text(text)
+        self.replace_file(text)
         await eventually(lambda: list(self.context.tokens) != before)
 
     async def status_of(self, user, key="key"):
@@ -119,7 +128,7 @@ async def test_revoking_or_narrowing_ends_waiting_requests_on_every_protocol(nod
     await (await node.redis(ADMIN))("RPUSH", "list", "kept")
     assert await bystander.together(("LLEN", "list"), ("GET", "late")) == [1, None]
     assert (await node.stream(READER, "cache.read", {"key": "key"}))[0] == 200 and not other_stream.closed
-    assert (await node.http(CLIENT, "cache.put", {"key": "k", "val": 1}))[0] == (401 if change == "revoked" else 403)
+    assert (await node.http(CLIENT, "cache.put", {"key": "k", "val": 1}))[0] == (401 if "revoked" in change else 403)
 
 
 async def test_token_that_is_revoked_while_its_body_arrives_gets_no_access(node):
@@ -165,27 +174,55 @@ async def test_revoking_a_token_without_a_name_renames_the_connections_of_the_ne
     assert await newer("CLIENT", "KILL", "USER", "admin-2") == 1
 
 
-@pytest.mark.parametrize("text", [None, "", FIRST[:20], f"{FIRST}{LIMITED.secret}\n"], ids=repr)
-async def test_unusable_file_keeps_the_tokens_and_is_reported_until_it_is_repaired(node, text):
-    with capture_logs() as logs:
-        node.file.unlink() if text is None else node.file.write_text(text)
-        await eventually(lambda: node.context.token_file_problem)
+#: The text of a file, and the statuses of `CLIENT` and `READER` with it. None of these files adds `LIMITED`.
+UNUSABLE = {
+    "missing": (None, [200, 200]),
+    "typo in a new line": (f"{FIRST}client:{LIMITED.secret}\n{OTHER}\n", [200, 200]),
+    "typo and a deleted line": (f"{REVOKED}client:{LIMITED.secret}\n{OTHER}\n", [401, 200]),
+    "typo and a changed role": (f"{REVOKED}admin:{CLIENT.secret}\n{OTHER}\n", [401, 200]),
+    "cut": (FIRST[:-3], [200, 401]),
+    "too large": (f"{REVOKED}client:{LIMITED.secret}\n{'#' * FILE_BYTES_MAX}\n", [401, 200]),
+}
 
-    assert [await node.status_of(user) for user in (CLIENT, READER, User("public"))] == [200, 200, 401]
+
+@pytest.mark.parametrize(("text", "statuses"), UNUSABLE.values(), ids=list(UNUSABLE))
+async def test_unusable_file_only_revokes_and_is_reported_until_it_is_repaired(node, text, statuses):
+    with capture_logs() as logs:
+        node.file.unlink() if text is None else node.replace_file(text)
+        await eventually(lambda: any("problem" in each for each in logs))
+
+    users = CLIENT, READER, ADMIN, LIMITED, User("public")
+    assert [await node.status_of(user) for user in users] == [*statuses, 200, 401, 401]
     assert "\nmufakat_token_file_valid 0" in await node.metrics("jobs")
     status = await node.ask(ADMIN, "node.status")
-    (problem,) = [each["problem"] for each in logs if "token file is unusable" in each["event"]]
-    assert problem == status["token_file_problem"] and problem in status["warnings"][0] and "secret-of" not in problem
+    (logged,) = [each for each in logs if "problem" in each]
+    assert (logged["log_level"], len(logged.get("revoked", ()))) == ("error", statuses.count(401))
+    problem = status["token_file_problem"]
+    assert logged["problem"] in problem and problem in status["warnings"][0] and "secret-of" not in problem
 
-    node.file.write_text(FIRST)
+    node.replace_file(FIRST)
     await eventually(lambda: not node.context.token_file_problem)
     assert "\nmufakat_token_file_valid 1" in await node.metrics("jobs")
+    assert [await node.status_of(user) for user in (CLIENT, READER)] == [200, 200]
 
 
-async def test_node_without_any_token_left_stays_closed(node):
+async def test_cut_file_after_an_empty_one_adds_no_token(node):
+    """The cut leaves a valid entry without its prefix."""
+    entry = f"client token={LIMITED.secret}"
+    await node.write(f"{entry} prefix={OWN}\n")
+    await node.write("")
+
+    node.replace_file(entry)
+    await eventually(lambda: node.context.token_file_problem)
+
+    assert await node.status_of(LIMITED) == 401
+
+
+@pytest.mark.parametrize("text", ["", "# nobody\n", "typo\n"], ids=repr)
+async def test_node_without_any_token_left_stays_closed(node, text):
     node.context.settings = replace(node.settings, auth_tokens=())
 
-    await node.write("# nobody\n")
+    await node.write(text)
 
     assert [await node.status_of(user) for user in (ADMIN, CLIENT, User("public"))] == [401, 401, 401]
     assert (await node.sqs(User("public"), "ListQueues"))[0] is not None
@@ -208,10 +245,18 @@ async def test_switch_of_a_symbolic_link_as_in_a_kubernetes_secret_is_noticed(no
         assert await node.status_of(CLIENT) == status
 
 
-@pytest.mark.parametrize("text", [None, "", "client:short\n"])
+@pytest.mark.parametrize("text", [None, "client:short\n"])
 def test_node_does_not_start_with_an_unusable_file(tmp_path, text):
     if text is not None:
         (tmp_path / "tokens").write_text(text)
 
     with pytest.raises(SettingsError, match="MUFAKAT_AUTH_TOKENS_FILE"):
         create_app(load_settings({"MUFAKAT_AUTH_TOKENS_FILE": str(tmp_path / "tokens")}))
+
+
+async def test_node_that_starts_with_an_empty_file_is_closed(tmp_path):
+    (tmp_path / "tokens").touch()
+
+    tokens = create_app(load_settings({"MUFAKAT_AUTH_TOKENS_FILE": str(tmp_path / "tokens")}))[CONTEXT].tokens
+
+    assert (tokens.are_required, list(tokens)) == (True, [])

@@ -1,11 +1,12 @@
 """Tests the format of the token file."""
 
 import os
+from random import Random
 
 import pytest
 
 from mufakat_server.common.settings.parsers import SettingsError
-from mufakat_server.common.settings.token_file import FILE_BYTES_MAX, read_lines, tokens_in
+from mufakat_server.common.settings.token_file import FILE_BYTES_MAX, read_lines, remaining_in, tokens_in
 from mufakat_server.common.settings.tokens import Token, parse_tokens
 
 TEXT = "# Büro\nadmin:secret-of#admin\n\nclient name=shop prefix=größe:* token=secret-of-shop  # until May\n"
@@ -27,15 +28,36 @@ def test_default_names_continue_after_those_of_the_setting():
     assert [token.name for token in tokens] == ["client", "client-2", "reader", "client-3"]
 
 
-def test_file_with_only_a_comment_has_no_tokens():
-    assert tokens_in(["# nobody", ""], TOKENS[:1]) == TOKENS[:1]
+@pytest.mark.parametrize("data", [b"", b"\xef\xbb\xbf \r\n", b"# nobody\n"])
+def test_file_without_entries_has_no_tokens(tmp_path, data):
+    (tmp_path / "tokens").write_bytes(data)
+
+    assert tokens_in(read_lines(str(tmp_path / "tokens")), TOKENS[:1]) == TOKENS[:1]
+
+
+def test_invalid_file_keeps_exactly_the_tokens_of_unchanged_entries():
+    """The entries also move, which changes their default names, and share their lines with invalid ones."""
+    fixed = parse_tokens("admin:in-the-setting")
+    forms = ("client:{}", "client name=shop token={}", "client prefix=a: token={}", "client token={} prefix=a:")
+    edits = (
+        ("client", "admin"), ("client", "cleint"), ("secret", "other"), ("secret", "sec\u200bret"), ("shop", "mail"),
+        (" prefix=a:", ""), ("a:", "a:b"), ("client", "# client"), ("client", "reader:11111111;client"),
+    )  # fmt: skip
+    for seed in range(200):
+        random = Random(seed)
+        entries = [random.choice(forms).format(f"secret-{number}") for number in range(5)]
+        current = tokens_in([*entries, ""], fixed)
+        edited = [random.choice((each, each.replace(*random.choice(edits)), "")) for each in entries]
+        lines = [each + random.choice(("", " # note", ",typo")) for each in edited] + ["client:a-new-token", "typo"]
+        random.shuffle(lines)
+
+        kept = [token for token, old, new in zip(current[1:], entries, edited, strict=True) if old == new]
+        assert remaining_in(lines, fixed, current) == (*fixed, *kept), seed
 
 
 @pytest.mark.parametrize(
     ("data", "problem"),
     [
-        (b"", "is empty"),
-        (b"\xef\xbb\xbf \r\n", "is empty"),
         (b"#\nhidden-secret\n", "line 2 must look like"),
         (b"client:hidden\n", "line 1 must have at least 8"),
         (b"client name=hidden prefix=a\n", "line 1 needs one token"),
