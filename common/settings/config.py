@@ -333,7 +333,8 @@ class Settings:
     )
     allowed_hosts: tuple[str, ...] = _setting(
         (),
-        "Additional host names that browsers and clients may use for this node, separated by commas.",
+        "Additional host names that browsers and clients may use for this node, separated by commas. Web pages from "
+        "any port of these names may send requests.",
         lambda text: tuple(map(parse_host, parse_list(text))),
     )
     allow_partitions: bool = _setting(

@@ -8,7 +8,7 @@ from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.net.middleware import HINT_PATH_LENGTH_MAX, request_middleware, shown_path
 from mufakat_server.common.system.descriptors import RELAYS_MAX
 from mufakat_server.services.base.api.errors import from_raft, refused
-from mufakat_server.services.base.api.other_nodes import elsewhere
+from mufakat_server.services.base.api.other_nodes import elsewhere, nodes_of
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.operations.restrictions import restricted
@@ -35,7 +35,14 @@ def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_
     settings = context.settings
     table = restricted(table, settings)
     public = (*pages.PAGES, pages.FILES, openapi.PATH)
-    guard = Guard(settings, context.tokens, table, pages=public, self_checking=sqs.ROUTES)
+    guard = Guard(
+        settings,
+        context.tokens,
+        table,
+        pages=public,
+        self_checking=sqs.ROUTES,
+        node_addresses=lambda: nodes_of(context).values(),
+    )
     middleware = request_middleware(
         context.metrics,
         guard=guard,

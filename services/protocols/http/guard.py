@@ -9,8 +9,7 @@ cross-site GET requests that have no `Origin`, such as image loads.
 """
 
 from base64 import urlsafe_b64decode
-from collections.abc import Collection
-from urllib.parse import urlsplit
+from collections.abc import Callable, Collection, Iterable
 
 from aiohttp import hdrs, web
 from multidict import CIMultiDictProxy, istr
@@ -23,23 +22,23 @@ from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.parsers import parse_address
 from mufakat_server.common.settings.tokens import Token, Tokens
 from mufakat_server.services.base.api.access import check_role
+from mufakat_server.services.base.api.advertising import site_for
 from mufakat_server.services.base.api.audit import AuditEntry
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import GET, Operation, Right, default_role
 from mufakat_server.services.base.api.table import Table
 
+from .origins import CONTAINER_HOST_NAMES, is_local, is_same_server, parse_origin, serves
 from .relaying import RELAY_PREFIX
 
 #: Maximum number of valid `Host` values to cache.
 _HOSTS_KEPT_MAX = 256
 
-#: Names of the local host, as seen from a container. No attacker can register a name under `.internal`.
-_CONTAINER_HOST_NAMES = frozenset({"host.docker.internal", "host.containers.internal"})
-
 #: Safe values of `Sec-Fetch-Site`. None: not a browser. "none": the user opened the URL, for example by typing it.
 _OWN_SITES = frozenset({None, "same-origin", "none"})
 
 _SEC_FETCH_SITE = istr("Sec-Fetch-Site")
+_FORWARDED_SCHEME = istr(hdrs.X_FORWARDED_PROTO)
 _HOST = istr(hdrs.HOST)
 _ORIGIN = istr(hdrs.ORIGIN)
 _AUTHORIZATION = istr(hdrs.AUTHORIZATION)
@@ -55,11 +54,15 @@ class Guard:
 
     Trusted names are the loopback names and addresses, the ids and hosts of all known nodes, and the
     `allowed_hosts` setting. `Host` must be a trusted name or an IP literal. `Origin` must be a trusted name or
-    match `Host`.
+    match the name in `Host`.
+
+    Without tokens, the port of a local `Origin` counts too, because any program can serve pages on another port. Such
+    an origin must equal `Host`, be the address of a node, or have a name in `allowed_hosts`.
 
     Args:
         pages: routes of public files. Other sites may link to them.
         self_checking: routes whose handlers call `check` themselves, because they use another error format.
+        node_addresses: returns the `host:port` of each known node, including those that were added since the start.
     """
 
     def __init__(
@@ -69,6 +72,7 @@ class Guard:
         table: Table,
         pages: Collection[str] = (),
         self_checking: Collection[str] = (),
+        node_addresses: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self._table = table
         self._pages = frozenset(pages)
@@ -85,6 +89,9 @@ class Guard:
                 *settings.allowed_hosts,
             )
         )
+        self._listed = frozenset(name.lower() for name in settings.allowed_hosts)
+        self._advertised = frozenset(address for group in site_for(settings, "").values() for address in group)
+        self._node_addresses = node_addresses
         self._good_hosts: set[str] = set()
 
     def __call__(self, request: web.Request) -> None:
@@ -119,8 +126,8 @@ class Guard:
         if host is not None and host not in self._good_hosts:
             self._check_host(host)
         origin = headers.get(_ORIGIN)
-        if origin is not None:
-            self._check_origin(origin, host)
+        if origin is not None and not self._allows_origin(origin, headers):
+            raise _foreign("Origin", origin)
 
     def _check_host(self, host: str) -> None:
         name = split_authority(host)[0]
@@ -129,17 +136,22 @@ class Guard:
         if len(self._good_hosts) < _HOSTS_KEPT_MAX:
             self._good_hosts.add(host)
 
-    def _check_origin(self, origin: str, host: str | None) -> None:
-        try:
-            name = urlsplit(origin).hostname
-        except ValueError:
-            name = None
-        # Unlike in `Host`, an IP literal is not safe here, because an attacker can serve pages from an IP address.
-        if name is None or not (self._is_ours(name) or (host is not None and name == split_authority(host)[0])):
-            raise _foreign("Origin", origin)
+    def _allows_origin(self, text: str, headers: CIMultiDictProxy[str]) -> bool:
+        origin, host = parse_origin(text), headers.get(_HOST, "")
+        if origin is None:
+            return False
+        if self._tokens.are_required or not is_local(origin.name):
+            # Unlike in `Host`, an IP literal is not safe here, because an attacker can serve pages from one.
+            return self._is_ours(origin.name) or origin.name == split_authority(host)[0]
+        return (
+            origin.name in self._listed
+            or is_same_server(origin, host, headers.get(_FORWARDED_SCHEME, ""))
+            # The page of another node connects here if its own node fails.
+            or any(serves(address, origin) for address in (*self._advertised, *self._node_addresses()))
+        )
 
     def _is_ours(self, name: str) -> bool:
-        return name in self._names or name in _CONTAINER_HOST_NAMES or is_loopback(name)
+        return name in self._names or name in CONTAINER_HOST_NAMES or is_loopback(name)
 
     def _operation_of(self, request: web.Request) -> Operation | None:
         resource, method = request.match_info.route.resource, request.method
@@ -199,7 +211,7 @@ def _secret_of(headers: CIMultiDictProxy[str]) -> str:
 def _foreign(header: str, value: str) -> ApiError:
     return refused(
         "forbidden",
-        f"The {header} `{value[:100]}` is not allowed; to allow it, add it to MUFAKAT_ALLOWED_HOSTS.",
+        f"The {header} `{value[:100]}` is not allowed; to allow it, add its host name to MUFAKAT_ALLOWED_HOSTS.",
     )
 
 

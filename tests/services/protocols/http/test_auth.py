@@ -23,11 +23,11 @@ async def ok(request):
     return json_response({"ok": True})
 
 
-def make_app(**overrides) -> web.Application:
+def make_app(added=(), **overrides) -> web.Application:
     settings = load_settings({}, {"cluster": CLUSTER, "cluster_secret": "sixteen letters!", **overrides})
     middleware = request_middleware(
         Metrics(),
-        guard=Guard(settings, Tokens(settings.auth_tokens), OPERATIONS),
+        guard=Guard(settings, Tokens(settings.auth_tokens), OPERATIONS, node_addresses=lambda: added),
         translate=from_raft,
         unknown_path=lambda _: refused("no_such_route"),
     )
@@ -117,9 +117,6 @@ TRUSTED = [
         "host.docker.internal:8001", "host.containers.internal",
         "node2:8001", "10.0.0.1", "db.internal", "db.internal.:8001", "lb.example.com:443",
     )),
-    {"Origin": "http://localhost:3000", "Host": "localhost:8000"},
-    {"Origin": "http://127.0.0.1:8001", "Host": "127.0.0.1:8002"},
-    {"Origin": "http://[::1]:8001", "Host": "localhost:8002"},
     {"Origin": "https://node2", "Host": "node1:8000"},
     {"Origin": "http://10.0.0.1:8000", "Host": "db.internal:8001"},
     {"Origin": "http://host.docker.internal:8001", "Host": "host.docker.internal:8001"},
@@ -130,7 +127,7 @@ TRUSTED = [
 
 async def test_trusted_hosts_and_origins_are_accepted(open_client):
     """Trusted hosts are loopback names, IP literals, the cluster's node ids and hosts, and `allowed_hosts`. A page
-    that was served by a cluster node or by localhost may call any node."""
+    that was served by a cluster node may call any node."""
     for headers in TRUSTED:
         statuses = [(await open_client.request(*each, headers=headers)).status for each in (GET_VALUE, ACQUIRE)]
 
@@ -183,6 +180,57 @@ async def test_untrusted_hosts_and_origins_are_rejected(open_client, asked, head
         answer = await response.json()
         assert (response.status, answer["reason"]) == (403, "forbidden"), value
         assert named in answer["detail"]
+
+
+#: As with Docker's published ports, the advertised addresses differ from those in `CLUSTER`.
+PUBLISHED = {"site": "lock=127.0.0.1:9000,127.0.0.1:9001;queue=[::1]:9100", "added": ["127.0.0.1:9003"]}
+#: The `Origin`, the `Host`, and whether a node without tokens accepts them.
+LOCAL_PAGES = [
+    # A forwarded port or a proxy.
+    ("http://localhost:3000", "localhost:3000", True),
+    ("http://[::1]:3000", "[::1]:3000", True),
+    ("http://localhost", "LOCALHOST", True),
+    ("https://localhost", "localhost", True),
+    ("https://localhost", "localhost:443", True),
+    # The page of another node.
+    ("http://127.0.0.1:9000", "127.0.0.1:9001", True),
+    ("http://localhost:9000", "127.0.0.1:9001", True),
+    ("http://host.docker.internal:9000", "host.docker.internal:9001", True),
+    ("http://[::1]:9100", "127.0.0.1:9001", True),
+    ("http://localhost:9003", "127.0.0.1:9001", True),
+    # A listed name.
+    ("http://listed.localhost:3000", "127.0.0.1:9000", True),
+    # The page of another program.
+    *((f"http://{name}:3000", f"{name}:9000", False) for name in (
+        "localhost", "127.0.0.1", "127.0.0.2", "[::1]", "app.localhost", "0.0.0.0", "host.docker.internal",
+    )),
+    ("http://localhost", "localhost:9000", False),
+    ("http://localhost:3000", "localhost", False),
+    ("http://127.0.0.2:9000", "127.0.0.1:9000", False),
+    ("http://[::1]:9000", "127.0.0.1:9000", False),
+    ("http://localhost:8000", "localhost:9000", False),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("tokens", [{}, {"auth_tokens": TOKENS}], ids=["without tokens", "with tokens"])
+async def test_page_on_another_local_port_needs_tokens_or_a_listed_name(tokens):
+    app = make_app(allowed_hosts="Listed.localhost", listen_host="0.0.0.0", **PUBLISHED, **tokens)
+    async with serving(app) as client:
+        for origin, host, is_accepted in LOCAL_PAGES:
+            headers = {"Origin": origin, "Host": host, "Authorization": "Bearer token-of-client"}
+            asked = (GET_VALUE, ACQUIRE, ("OPTIONS", "/lock/acquire"), ("OPTIONS", "/"))
+
+            statuses = {(await client.request(*each, headers=headers)).status for each in asked}
+
+            assert statuses == {200 if is_accepted or tokens else 403}, (origin, host)
+
+
+async def test_page_on_port_80_cannot_use_a_proxy_on_port_443(open_client):
+    """Neither header has a port then."""
+    for origin, status in (("https://localhost", 200), ("http://localhost", 403)):
+        headers = {"Origin": origin, "Host": "localhost", "X-Forwarded-Proto": "https"}
+
+        assert (await open_client.request(*ACQUIRE, headers=headers)).status == status
 
 
 def test_operations_with_a_non_default_role_are_listed_here():

@@ -182,7 +182,13 @@ async def test_request_must_be_signed_if_tokens_are_configured(serving):
 
 
 @pytest.mark.parametrize(
-    "headers", [{"Origin": "http://foreign.test"}, {"Host": "foreign.test"}, {"Sec-Fetch-Site": "cross-site"}]
+    "headers",
+    [
+        {"Origin": "http://foreign.test"},
+        {"Origin": "http://127.0.0.1:3000"},
+        {"Host": "foreign.test"},
+        {"Sec-Fetch-Site": "cross-site"},
+    ],
 )
 async def test_cross_site_request_is_rejected(serving, headers):
     """Browsers send forms without a CORS preflight, so a page on another site would use a form."""

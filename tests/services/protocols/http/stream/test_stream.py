@@ -236,10 +236,11 @@ async def test_a_client_that_does_not_read_is_disconnected(monkeypatch):
 # Authentication. `tests/access` checks every operation with every kind of token.
 
 
-async def test_an_untrusted_origin_cannot_open_a_stream(served):
+@pytest.mark.parametrize("origin", ["http://elsewhere.example", "http://127.0.0.1:3000"])
+async def test_an_untrusted_origin_cannot_open_a_stream(served, origin):
     """Browsers let any page open a WebSocket to any host, so the node must check the origin."""
     with pytest.raises(WSServerHandshakeError, match="403"):
-        await served.connect(headers={"Origin": "http://elsewhere.example"})
+        await served.connect(headers={"Origin": origin})
 
 
 def offering(token: str) -> dict[str, str]:
