@@ -19,6 +19,7 @@ from mufakat_server.services.tools.launcher.home import Home, Record, new_cluste
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 from tests.cluster.compose_settings import container_environ
 from tests.cluster.tools import call, node_environ, single_node
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, command_of
 
 TOKENS = {"MUFAKAT_AUTH_TOKENS": "admin:hush-hush"}
@@ -67,7 +68,6 @@ def test_tokens_or_the_explicit_setting_allow_any_address(environ):
 def test_containers_need_tokens_unless_their_ports_are_on_loopback(tmp_path, topology, node_id):
     def start(**shell: str) -> str:
         environ = container_environ(tmp_path, topology, node_id, shell)
-        assert "MUFAKAT_ALLOW_ANONYMOUS" not in environ, "an older image would reject this name"
         return to_serve(environ).exposed_host
 
     assert start() == start(MUFAKAT_ALLOW_ANONYMOUS="false") == "127.0.0.1"
@@ -88,9 +88,9 @@ def test_containers_share_a_generated_secret(tmp_path, topology):
 
 
 @pytest.mark.long
-def test_image_of_0_4_0_accepts_the_variables_of_the_compose_files(tmp_path):
+def test_image_of_the_last_release_accepts_the_variables_of_the_compose_files(tmp_path):
     """It also rejects a name with an underscore, if the name resembles one of its settings."""
-    check_out("eca1a505", tmp_path / "old")
+    check_out(FLOOR_RELEASE, tmp_path / "old")
     shell = ANONYMOUS | {"MUFAKAT_CLUSTER_SECRET": "s" * 16}
     environ = node_environ() | container_environ(tmp_path, TOPOLOGIES["combined"], "node1", shell)
     command = [*command_of(tmp_path / "old"), "serve", "--check"]

@@ -57,7 +57,6 @@ function Forwarded({ is, query: { queue, text, group } }) {
 /** Links to the message with the sought id if it is in another state. A list never mixes the states. */
 function OnOtherTab({ site, query: { queue, state, text } }) {
   const { answer } = useAnswer(site, "queue.peek", { queue, msg_id: text }, { isOptional: true });
-  // A node of release 0.4.0 also finds the messages of other queues.
-  if (!answer?.state || answer.queue !== queue || answer.state === state) return null;
+  if (!answer?.state || answer.state === state) return null;
   return html`<p>Message ${text} is under <a href=${toQueue(queue, { state: answer.state, text })}>${STATES[answer.state]}</a>.</p>`;
 }
