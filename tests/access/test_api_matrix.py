@@ -96,7 +96,7 @@ REQUESTS = {
     "queue.activity": ("reader", {}),
     "queue.peek": ("reader", {"queue": "@q"}, MESSAGE),
     "queue.schedule": ("client", {"name": "@daily", "queue": "@q", "payload": 1, "every": 86_400}),
-    "queue.unschedule": ("client", {"name": "@daily"}),
+    "queue.unschedule": ("client", {"name": "@daily", "queue": "@q"}),
     "queue.schedules": ("reader", {}),
     "queue.move": ("admin", {"queue": "@empty", "to": "@q"}),
     "queue.sweeps": ("reader", {"queue": "@q"}),

@@ -138,26 +138,6 @@ async def test_options_of_a_message_reach_the_cluster():
         assert body["not_before"] == at.isoformat()
 
 
-async def test_options_of_a_schedule_reach_the_cluster(mk, key):
-    options = {"every": 3_600, "missed": "all", "delay": 5, "priority": 3, "ttl": 60, "group": "g", "dedup_id": "d"}
-    await mk.queue(key).schedule(key, payload=1, **options)
-
-    (schedule,) = (await mk.ask("queue.schedules", {"prefix": key}, changes=False))["schedules"]
-    assert {name: schedule[name] for name in options} == options
-    assert [(each.group, each.dedup_id, each.skipped) for each in await mk.queue(key).schedules()] == [("g", "d", 0)]
-
-
-async def test_schedules_of_a_queue_are_listed_by_a_node_that_cannot_filter_them(mk, key):
-    for name in (key, f"{key}-other"):
-        await mk.queue(name).schedule(name, payload=1, every=3_600)
-    both = await mk.ask("queue.schedules", {"prefix": key}, changes=False)
-    refusal = 400, {"reason": "bad_request", "detail": "There is no parameter `queue`."}
-
-    async with scripted(queue_schedules=lambda asked: refusal if "queue" in asked.body else both) as (client, node):
-        assert [each.name for each in await client.queue(key).schedules()] == [key]
-    assert [each.body for each in node.asked] == [{"queue": key}, {}]
-
-
 @pytest.mark.parametrize("payload", [object(), "x" * (2 << 20)], ids=["no JSON", "too large"])
 async def test_message_stays_unsettled_if_its_follow_up_is_rejected(mk, key, payload):
     """The program can still nack it, and need not wait for the visibility timeout."""

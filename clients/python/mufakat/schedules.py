@@ -6,10 +6,10 @@ from typing import Any, Literal
 
 from ._arguments import seconds, text
 from ._client_base import ClientBase
-from ._connection.unsupported import ask_if_supported, is_unknown
+from ._connection.unsupported import NOT_UPGRADED, is_unknown
 from ._payload_types import stored_payload
 from ._values import from_stored
-from .errors import Refused
+from .errors import MufakatError, Refused
 
 #: Selects which messages are sent late if they became due while the cluster was down.
 Missed = Literal["none", "last", "all"]
@@ -79,7 +79,7 @@ class Scheduling[Carried = Any]:
         Repeating the same call has no effect, so a program can call this at every start.
 
         Args:
-            name: a name that is unique across all queues. An existing schedule with this name is replaced.
+            name: a name that is unique across all queues. This queue's schedule with the name is replaced.
             cron: a cron expression: minute, hour, day of the month, month, day of the week.
             zone: the time zone of `cron`.
             every: an interval of at least 1 second, instead of `cron`.
@@ -91,6 +91,9 @@ class Scheduling[Carried = Any]:
 
         Returns:
             The due time of the next message.
+
+        Raises:
+            Refused: another queue has a schedule with this name, or the cluster rejects `cron` or `zone`.
         """
         if (cron is None) == (every is None):
             raise ValueError("Pass exactly one of `cron` and `every`.")
@@ -111,27 +114,48 @@ class Scheduling[Carried = Any]:
                 raise ValueError("`dedup` requires a `dedup_id`.")
             body["dedup"] = dedup
         body |= {"delay": seconds(delay, "delay"), "priority": priority}
-        answer = await ask_if_supported(self.client.calls, "queue.schedule", body, "dedup")
+        # A node of 0.5.0 would replace the schedule of another queue.
+        if (stored := await self._stored_schedule(name)) and stored["queue"] != self.name:
+            raise Refused(
+                f"The queue `{stored['queue']}` already has a schedule `{name}`. "
+                "Choose another name, or unschedule that one first.",
+                reason="bad_request",
+            )
+        answer = await self.client.calls.ask("queue.schedule", body)
         return datetime.fromisoformat(answer["next_due"])
 
     async def unschedule(self, name: str) -> bool:
-        """Deletes a schedule of any queue. Returns False if it does not exist. Messages already sent are kept."""
-        return bool((await self.client.calls.ask("queue.unschedule", {"name": text(name, "name")}))["deleted"])
+        """Deletes a schedule of this queue. Returns False if the queue has no schedule with this name.
+
+        Messages already sent are kept.
+        """
+        calls, body = self.client.calls, {"name": text(name, "name")}
+        try:
+            answer = await calls.ask("queue.unschedule", body | {"queue": self.name}, final=(NOT_UPGRADED,))
+            return bool(answer["deleted"])
+        except MufakatError as error:
+            if error.detail != NOT_UPGRADED and not is_unknown("queue", error):
+                raise
+        # The group has a node of 0.5.0. A schedule's version also depends on its queue, so it protects the others.
+        # The loop repeats only if another client has redefined the schedule between the two requests.
+        while (stored := await self._stored_schedule(name)) and stored["queue"] == self.name:
+            answer = await calls.ask("queue.unschedule", body | {"if_version": stored["version"]})
+            if answer["ok"]:
+                return bool(answer["deleted"])
+        return False
+
+    async def _stored_schedule(self, name: str) -> dict[str, Any] | None:
+        """Returns the schedule with this name, of any queue."""
+        page = await self.client.calls.ask("queue.schedules", {"prefix": name, "limit": 1}, changes=False)
+        return next((each for each in page["schedules"] if each["name"] == name), None)
 
     async def schedules(self) -> list[Schedule]:
         """Returns the schedules of this queue, sorted by name."""
         found: list[Schedule] = []
         body: dict[str, Any] = {"queue": self.name}
         while True:
-            try:
-                page = await self.client.calls.ask("queue.schedules", body, changes=False)
-            except Refused as error:
-                if not is_unknown("queue", error):
-                    raise
-                # The nodes of 0.4.0 list the schedules of all queues.
-                del body["queue"]
-                continue
-            found += [_schedule(each) for each in page["schedules"] if each["queue"] == self.name]
+            page = await self.client.calls.ask("queue.schedules", body, changes=False)
+            found += map(_schedule, page["schedules"])
             if not page["next"]:
                 return found
             body["after"] = page["next"]
@@ -153,7 +177,7 @@ def _schedule(fields: dict[str, Any]) -> Schedule:
         fields["skipped_total"],
         fields["group"],
         fields["dedup_id"],
-        fields.get("dedup") or "until_done",
+        fields["dedup"] or "until_done",
     )
 
 

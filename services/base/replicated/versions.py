@@ -192,6 +192,7 @@ CHOSEN_RETENTION_SINCE = 23
 DECLARED_COPIES_SINCE = 23
 #: Lock: a lock remembers its last four periods that name a date.
 DATED_PERIODS_SINCE = 23
+# Queue: `Unschedule.queue`.
 #: Queue: a schedule cannot replace a schedule of another queue.
 OWN_SCHEDULES_SINCE = 23
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.base.replicated.versions import SKIPPED_RUNS_SINCE
+from mufakat_server.services.base.replicated.versions import OWN_SCHEDULES_SINCE, SKIPPED_RUNS_SINCE
 
 from ..admission.arrivals import details_of, first_with
 from ..admission.capacity import Capacity, quota
@@ -26,6 +26,8 @@ from .state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
 def schedule(store: QueueStore, command: Schedule) -> ScheduleResult:
     """Creates or replaces a schedule. If the timing is unchanged, it continues with its next due time."""
     schedules = store.schedules
+    if store.version >= OWN_SCHEDULES_SINCE and (error := name_conflict(store, command)) is not None:
+        return {**error}
     before = schedules.get(command.name)
     if before is not None and _times(before.said) == _times(command):
         spec = replace(command, since_ms=before.said.since_ms, next_ms=before.said.next_ms)
@@ -41,6 +43,18 @@ def schedule(store: QueueStore, command: Schedule) -> ScheduleResult:
     store.count_source("" if before is None else before.said.queue, -1)
     store.count_source(command.queue, 1)
     return {"ok": True, "next_ms": after.next_ms}
+
+
+def name_conflict(store: QueueStore, command: Schedule) -> ErrorResult | None:
+    """Returns the error if a schedule of another queue has the command's name."""
+    before = store.schedules.get(command.name)
+    if before is None or before.said.queue == command.queue:
+        return None
+    detail = (
+        f"The queue `{before.said.queue}` already has a schedule `{command.name}`. "
+        "Choose another name, or unschedule that one first."
+    )
+    return {"ok": False, "reason": "bad_request", "detail": detail}
 
 
 def _times(spec: Schedule) -> tuple[str, str, int]:
@@ -62,6 +76,8 @@ def _check_limits(store: QueueStore, before: Scheduled | None, after: Scheduled)
 
 def unschedule(store: QueueStore, command: Unschedule) -> UnscheduleResult:
     if (before := store.schedules.get(command.name)) is not None:
+        if command.queue not in ("", before.said.queue):
+            return {"ok": True, "deleted": False}
         if command.if_version and command.if_version != before.version:
             return {"ok": False, "reason": "changed"}
         store.count_source(before.said.queue, -1)

@@ -12,7 +12,7 @@ from ..bodies import Delay, MessageGroup, Priority, Ttl, milliseconds, plain_pay
 from ..inspection.preconditions import Version
 from ..replicated.limits import DELAY_MS_MAX
 from .commands import Missed, Schedule
-from .due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
+from .due_times import CRON_MAX, BadCron, BadZone, check_zone, due_times_of
 
 PAGE_MAX = 100
 EVERY_S_MIN = 1
@@ -49,6 +49,7 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
 
 class UnscheduleBody(Struct, forbid_unknown_fields=True):
     name: Annotated[Name, Meta(description="The name of the schedule")]
+    queue: Annotated[Name | UnsetType, Meta(description="delete it only if it sends to this queue")] = UNSET
     if_version: Annotated[Version | UnsetType, Meta(description="its `version` in `queue.schedules`")] = UNSET
 
 
@@ -94,7 +95,7 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
 def _first_of(spec: Schedule) -> int:
     try:
         # Validate the time zone even without `cron`, because responses show the due times in that zone.
-        moment_of(spec.since_ms, spec.zone)
+        check_zone(spec.zone)
         first_ms = due_times_of(spec).after(spec.since_ms)
     except BadCron as error:
         raise bad_request(f"The field `cron` is not a valid cron expression: {error}.") from None

@@ -23,7 +23,8 @@ class UnscheduleResult(CommandResult, total=False):
 
 
 class Schedule(Command[ScheduleResult], frozen=True):
-    """Creates a schedule, or replaces the schedule with the same name."""
+    """Creates a schedule, or replaces the schedule with the same name. From log version `OWN_SCHEDULES_SINCE` on, it
+    is refused if that schedule belongs to another queue."""
 
     OP = "schedule"
     DESCRIPTION = Description("queue.schedule", "name")
@@ -56,10 +57,12 @@ class Unschedule(Command[UnscheduleResult], frozen=True):
     OP = "unschedule"
     DESCRIPTION = Description("queue.unschedule", "name")
     SINCE = 7
-    FIELDS_SINCE: ClassVar = {"if_version": 22}
+    FIELDS_SINCE: ClassVar = {"if_version": 22, "queue": 23}
     name: str
     #: If not empty, the `Scheduled.version` that an existing schedule must have.
     if_version: str = ""
+    #: If not empty, a schedule of another queue counts as missing.
+    queue: str = ""
 
 
 class Firing(NamedTuple):

@@ -7,12 +7,16 @@ first time. If the minute or the hour begins with `*`, the expression is due whe
 CronSim only finds the matching local times, without a zone. With a zone, it skips runs or never returns if the clock
 changes by half an hour or in the middle of an hour. Every search goes forwards.
 
+Time zones come from the `tzdata` package. `ZoneInfo(name)` would prefer the host's files, which can be older and can
+differ between the nodes.
+
 All times are Unix time in milliseconds.
 """
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import cache, lru_cache
+from importlib.resources import files
 from typing import Protocol
 from zoneinfo import ZoneInfo
 
@@ -43,6 +47,9 @@ class BadCron(BadTimes):
 
 class BadZone(BadTimes):
     """This node does not know the time zone."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"there is no time zone `{name}`")
 
 
 class DueTimes(Protocol):
@@ -174,13 +181,28 @@ def shown_moment(time_ms: int, zone: str) -> Moment:
         return moment_of(time_ms, "UTC")
 
 
+def check_zone(name: str) -> None:
+    """Raises BadZone unless a new schedule may use the time zone."""
+    if name not in _packaged_zones():
+        raise BadZone(name)
+
+
+@cache
+def _packaged_zones() -> frozenset[str]:
+    return frozenset(files("tzdata").joinpath("zones").read_text("utf-8").split())
+
+
 @lru_cache(ZONES_KEPT)
 def _zone(name: str) -> ZoneInfo:
+    if name in _packaged_zones():
+        with files("tzdata").joinpath("zoneinfo", name).open("rb") as file:
+            return ZoneInfo.from_file(file, name)
     try:
+        # A stored schedule must keep running if only the host knows its zone, such as `posix/Europe/Berlin`.
         return ZoneInfo(name)
     except LookupError, ValueError, OSError:
         # OSError is raised if the name is a directory, such as "Europe".
-        raise BadZone(f"there is no time zone `{name}`") from None
+        raise BadZone(name) from None
 
 
 def _ms(moment: Moment) -> int:

@@ -8,7 +8,8 @@ from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import Answer, NotKept, done_of, error_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import NO_NAMES, Operations, fields, get, post
+from mufakat_server.services.base.api.operation import NO_NAMES, Names, Operations, fields, get, post
+from mufakat_server.services.base.replicated.versions import OWN_SCHEDULES_SINCE
 
 from .. import GROUP
 from ..inspection.preconditions import Changed
@@ -18,6 +19,7 @@ from ..local.sending import shortage
 from ..replicated.limits import DELIVERY_BYTES_MAX
 from ..replicated.machine import QueueMachine
 from . import bodies
+from .apply import name_conflict
 from .commands import Missed, Unschedule
 from .due_times import shown_moment
 from .state import Outcome
@@ -35,7 +37,7 @@ class Scheduled(Answer, kw_only=True):
 
 
 class Unscheduled(Answer, kw_only=True):
-    """`deleted` is false if the schedule did not exist."""
+    """`deleted` is false if the schedule did not exist, or does not send to the given `queue`."""
 
     deleted: bool
 
@@ -85,8 +87,8 @@ class Schedules(Answer, kw_only=True):
 async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Scheduled | NotKept:
     """Enqueue a message on a schedule.
 
-    An existing schedule with this name is replaced. If the new schedule has the same timing as the old one, the due
-    times do not change. Repeating a request changes nothing.
+    The queue's schedule with this name is replaced. If the new schedule has the same timing as the old one, the due
+    times do not change. Repeating a request changes nothing. A name that another queue uses gets 400.
     """
     settings = call.context.settings
     command = bodies.schedule_of(
@@ -95,6 +97,11 @@ async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Sched
         name_bytes_max=settings.name_bytes_max,
         value_bytes_max=settings.value_bytes_max,
     )
+    if call.node().machine.version < OWN_SCHEDULES_SINCE:
+        # The state machine does not check the name yet. This check misses only a concurrent request.
+        conflict = name_conflict((await call.linearizable()).store, command)
+        if conflict is not None:
+            raise error_of(conflict)
     if shortage(call.context, call.node()):
         stored = (await call.linearizable()).store.schedules
         old, new = stored.get(command.name), ScheduleState(command, revision=0, settled_ms=0, next_ms=0)
@@ -109,15 +116,23 @@ async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Sched
 
 
 @queue.answers(
-    "queue.unschedule", post("/queue/unschedule"), names=fields("name"), refuses=WRITE, example={"name": "report"}
+    "queue.unschedule",
+    post("/queue/unschedule"),
+    names=Names(lambda body: [body.name, body.queue or None]),
+    refuses=WRITE,
+    example={"name": "report", "queue": "jobs"},
 )
 async def unschedule(call: Call[QueueMachine], body: bodies.UnscheduleBody) -> Unscheduled | Changed | NotKept:
     """Delete a schedule.
 
     Messages that it has already enqueued remain.
     """
-    check_name(body.name, "name", call.context.settings.name_bytes_max, is_new=False)
-    return to_answer(await call.replicate(Unschedule(body.name, body.if_version or "")), Unscheduled, Changed)
+    name_bytes_max = call.context.settings.name_bytes_max
+    check_name(body.name, "name", name_bytes_max, is_new=False)
+    if body.queue is not UNSET:
+        check_name(body.queue, "queue", name_bytes_max, is_new=False)
+    command = Unschedule(body.name, body.if_version or "", body.queue or "")
+    return to_answer(await call.replicate(command), Unscheduled, Changed)
 
 
 @queue.answers("queue.schedules", get("/queue/schedules"), names=NO_NAMES, refuses=READ, example={"prefix": "report"})

@@ -119,7 +119,9 @@ SESSIONS = {
         queue schedule K jobs-of-K x --every 3600 --group g --once d -> 20.*Z
         queue schedules --prefix K --json -> (?s).*"group": ?"g",\s*"dedup_id": ?"d".*
         queue schedule K jobs-of-K x -> 2! --cron and --every
-        queue unschedule K          ->
+        queue schedule K other-K x --every 60 -> 2! `jobs-of-K` already has a schedule `K`
+        queue unschedule K --queue other-K -> 5! `other-K` has no schedule `K`
+        queue unschedule K --queue jobs-of-K ->
         queue unschedule K          -> 5! no schedule `K`
     """,
     "messages are moved to another queue": r"""

@@ -3,7 +3,9 @@
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
-from zoneinfo import ZoneInfo, available_timezones
+from functools import cache
+from importlib.resources import files
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -38,6 +40,12 @@ MAIN = ("Australia/Lord_Howe", "Pacific/Chatham")
 LONG = ("Europe/Berlin", "Antarctica/Troll", "America/Havana", "America/Santiago", "Africa/Casablanca")
 
 
+@cache
+def packaged(name: str) -> ZoneInfo:
+    with files("tzdata").joinpath("zoneinfo", name).open("rb") as file:
+        return ZoneInfo.from_file(file)
+
+
 def changes(zone: ZoneInfo, years: range) -> Iterator[int]:
     """Yields the first full hour after each change of the zone's offset, in Unix seconds."""
     begin, end = (int(datetime(year, 1, 1, tzinfo=UTC).timestamp()) for year in (years.start, years.stop))
@@ -67,7 +75,7 @@ def walked(clock: dict[int, datetime]) -> dict[str, list[int]]:
 def check_around(middle: int, zone: str, step: int) -> None:
     """Compares all due times within a day of `middle`, and the searches that begin within three hours of it."""
     seconds = range(middle - DAY, middle + DAY + 1, MINUTE)
-    clock = {second: datetime.fromtimestamp(second, ZoneInfo(zone)).replace(tzinfo=None) for second in seconds}
+    clock = {second: datetime.fromtimestamp(second, packaged(zone)).replace(tzinfo=None) for second in seconds}
     begin_ms, end_ms = seconds[0] * 1000, seconds[-1] * 1000
     for cron, expected in walked(clock).items():
         times, case = Cron(cron, zone), f"`{cron}` around {clock[middle]}"
@@ -82,7 +90,7 @@ def check_around(middle: int, zone: str, step: int) -> None:
 
 @pytest.mark.parametrize("zone", [*MAIN, *(pytest.param(zone, marks=pytest.mark.long) for zone in LONG)])
 def test_due_times_match_a_walk_over_all_minutes_in_selected_zones(zone):
-    found = [*changes(ZoneInfo(zone), YEARS[:1])]
+    found = [*changes(packaged(zone), YEARS[:1])]
 
     assert found
     for middle in found:
@@ -90,18 +98,18 @@ def test_due_times_match_a_walk_over_all_minutes_in_selected_zones(zone):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("zone", sorted(available_timezones()))
+@pytest.mark.parametrize("zone", sorted(files("tzdata").joinpath("zones").read_text().split()))
 def test_due_times_match_a_walk_over_all_minutes_in_all_zones(zone):
     """The turn of the year also tests the zones whose clocks never change."""
     new_year = int(datetime(YEARS[-1], 1, 1, tzinfo=UTC).timestamp())
 
     check_around(new_year, zone, step=HOUR)
-    for middle in changes(ZoneInfo(zone), YEARS):
+    for middle in changes(packaged(zone), YEARS):
         check_around(middle, zone, step=MINUTE)
 
 
 @pytest.mark.long
 def test_due_times_match_a_walk_over_all_minutes_when_a_whole_day_is_skipped():
-    *_, middle = changes(ZoneInfo("Pacific/Apia"), range(2011, 2012))
+    *_, middle = changes(packaged("Pacific/Apia"), range(2011, 2012))
 
     check_around(middle, "Pacific/Apia", step=7 * MINUTE + 30)

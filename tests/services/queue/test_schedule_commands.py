@@ -1,5 +1,7 @@
 """Tests schedules in the state machine, which reads no wall clock and gets all times from commands."""
 
+from random import Random
+
 from msgspec.structs import replace
 
 from mufakat_server.services.base.replicated.versions import since
@@ -53,6 +55,24 @@ def test_declaring_a_schedule_again_keeps_its_progress(queue):
     assert (found(queue).settled_ms, found(queue).next_ms, found(queue).fired) == (200, 300, 1)
     queue(replace(WEEKLY, zone="Asia/Jakarta", since_ms=250, next_ms=999))
     assert (found(queue).settled_ms, found(queue).next_ms, found(queue).fired) == (250, 999, 0)
+
+
+def test_no_queue_changes_the_schedule_of_another_queue(queue):
+    random, expected = Random(1), {}
+    for step in range(300):
+        name, sender, payload = random.choice("st"), random.choice("abc"), b"%d" % step
+        owner, _ = expected.get(name, (None, None))
+        if random.random() < 0.6:
+            result = queue(replace(WEEKLY, name=name, queue=sender, payload=payload))
+            assert result["ok"] == (owner in (None, sender))
+            expected |= {name: (sender, payload)} if result["ok"] else {}
+        else:
+            assert queue(Unschedule(name, queue=sender)) == {"ok": True, "deleted": owner == sender}
+            if owner == sender:
+                del expected[name]
+
+        stored = queue.machine.store.schedules.named("", "")
+        assert {each.said.name: (each.said.queue, each.said.payload) for each in stored} == expected
 
 
 def test_only_a_group_or_a_dedup_id_needs_log_version_9():

@@ -1,12 +1,16 @@
 """Tests the leader's schedule logic with a fake wall clock, and the schedule routes."""
 
 import sys
+import zoneinfo
+from datetime import datetime, timedelta
+from importlib.resources import files
 from operator import itemgetter
 from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
 
+from mufakat_server.services.base.replicated.versions import OWN_SCHEDULES_SINCE, RaiseVersion
 from mufakat_server.services.queue.replicated.commands import Configure, Pop
 from mufakat_server.services.queue.schedules import due_times
 from mufakat_server.services.queue.schedules import operations as schedule_operations
@@ -70,6 +74,32 @@ async def test_list_of_one_queue_omits_the_schedules_of_the_others(served):
         await served.ok("schedule", TICK | {"name": name, "queue": queue})
 
     assert [each["name"] for each in await shown(served, queue="mail")] == ["a", "c"]
+
+
+@pytest.mark.parametrize("version", [OWN_SCHEDULES_SINCE - 1, OWN_SCHEDULES_SINCE])
+async def test_name_that_another_queue_uses_is_refused(not_upgraded, version):
+    not_upgraded.node.log.apply(RaiseVersion(version))
+    await not_upgraded.ok("schedule", TICK)
+
+    status, answer = await not_upgraded.post("schedule", TICK | {"queue": "other"})
+
+    assert (status, answer["reason"]) == (400, "bad_request")
+    assert "The queue `jobs` already has a schedule `tick`" in answer["detail"]
+    await not_upgraded.ok("schedule", TICK | {"payload": 2})
+    assert [(each["queue"], each["payload"]) for each in await shown(not_upgraded)] == [("jobs", 2)]
+
+
+async def test_unschedule_with_a_queue_deletes_only_its_schedule(served):
+    await served.ok("schedule", TICK)
+
+    for queue in (None, ""):
+        assert (await served.post("unschedule", {"name": "tick", "queue": queue}))[0] == 400
+    for queue in ("other", "jobs"):
+        assert (await served.ok("unschedule", {"name": "tick", "queue": queue}))["deleted"] == (queue == "jobs")
+
+
+async def test_unschedule_with_a_queue_waits_for_the_upgrade(not_upgraded):
+    assert (await not_upgraded.post("unschedule", {"name": "tick", "queue": "jobs"}))[0] == 503
 
 
 async def test_cron_schedule_fires_every_monday_at_eight(served):
@@ -272,6 +302,38 @@ async def test_new_zone_rules_apply_to_the_next_due_time(served, monkeypatch):
 
     assert reviewed(served, -2 * HOUR) == 1
     assert passed(served, 30 * MINUTE - 2 * HOUR) == 1
+
+
+@pytest.fixture
+def host_zones(tmp_path):
+    """The host's Berlin has the rules of Moscow. The host also has a zone that the package lacks."""
+    for name in ("Europe/Berlin", "Europe/Host"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_bytes(files("tzdata").joinpath("zoneinfo/Europe/Moscow").read_bytes())
+
+    def use(paths):
+        zoneinfo.reset_tzpath(paths)
+        ZoneInfo.clear_cache(only_keys=["Europe/Berlin", "Europe/Host"])
+        due_times._zone.cache_clear()
+
+    before = zoneinfo.TZPATH
+    use([str(tmp_path)])
+    yield
+    use(before)
+
+
+async def test_zones_come_from_the_package_and_not_from_the_host(served, host_zones):
+    assert (await served.ok("schedule", WEEKLY))["next_due"] == AT_EIGHT
+
+    assert ZoneInfo("Europe/Berlin").utcoffset(datetime(2026, 12, 21)) == timedelta(hours=3)
+
+
+async def test_only_a_stored_schedule_can_use_a_zone_that_the_package_lacks(served, host_zones):
+    due_ms = NOW_MS + 30 * MINUTE
+    served.node.log.apply(Schedule("s", "q", b"1", 0, 0, 0, "0 10 * * *", "Europe/Host", 0, "last", NOW_MS, due_ms))
+
+    assert passed(served, 30 * MINUTE) == 1
+    assert (await served.post("schedule", WEEKLY | {"zone": "Europe/Host"}))[0] == 400
 
 
 async def test_unsupported_expression_does_not_crash_the_leader(served, monkeypatch):

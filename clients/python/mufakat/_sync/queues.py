@@ -380,7 +380,7 @@ class Queue[Carried = Any](Receiving[Carried]):
         return self._portal.run(scheduling)
 
     def unschedule(self, name: str) -> bool:
-        """Deletes a schedule, even if it belongs to another queue. Returns False if the schedule does not exist."""
+        """Deletes a schedule of this queue. Returns False if the queue has no schedule with this name."""
         return self._portal.run(self._queue.unschedule(name))
 
     def schedules(self) -> list[Schedule]:

@@ -6,7 +6,7 @@ import click
 
 from ..advice import suggest
 from ..connection import Cluster, with_cluster_and_json
-from ..errors import NotFound
+from ..errors import BadUsage, NotFound
 from ..listings import Cells, Page, limit_option, print_pages
 from ..output import NONE, seconds
 from ..values import HELP, RAW_OPTION, Seconds, value_of
@@ -30,7 +30,7 @@ def dedup_of(dedup_id: str | None, *, until_started: bool) -> str | None:
     "schedule",
     help=(
         "Send VALUE to QUEUE on a schedule, and print the next due time.\n\n"
-        f"An existing schedule NAME is replaced.\n\n{HELP}"
+        f"The queue's schedule NAME is replaced. A NAME that another queue uses is refused.\n\n{HELP}"
     ),
 )
 @click.argument("name")
@@ -67,18 +67,28 @@ def schedule_command(
         raise click.UsageError("Give exactly one of --cron and --every.")
     options["dedup"] = dedup_of(options["dedup_id"], until_started=until_started)
     payload = value_of(value, is_text=is_text, is_raw=is_raw)
+    # A node of 0.5.0 would replace the schedule of another queue.
+    for stored in cluster.read("queue.schedules", prefix=name, limit=1)["schedules"]:
+        if stored["name"] == name and stored["queue"] != queue:
+            detail = (
+                f"The queue `{stored['queue']}` already has a schedule `{name}`. "
+                "Choose another name, or unschedule that one first."
+            )
+            raise BadUsage(detail, {"ok": False, "reason": "bad_request", "detail": detail})
     response = cluster.ask("queue.schedule", name=name, queue=queue, payload=payload, **options)
     cluster.print_response(response, lambda: click.echo(response["next_due"]))
 
 
 @click.command("unschedule")
 @click.argument("name")
+@click.option("--queue", metavar="QUEUE", help="Delete the schedule only if it sends to this queue.")
 @with_cluster_and_json
-def unschedule_command(cluster: Cluster, name: str) -> None:
+def unschedule_command(cluster: Cluster, name: str, queue: str | None) -> None:
     """Delete the schedule NAME. Messages that it has already sent are kept."""
-    response = cluster.ask("queue.unschedule", name=name)
+    response = cluster.ask("queue.unschedule", name=name, queue=queue)
     if not response["deleted"]:
-        raise NotFound(f"There is no schedule `{name}`: {suggest('queue', 'schedules')} shows all.", response)
+        subject = "There is" if queue is None else f"The queue `{queue}` has"
+        raise NotFound(f"{subject} no schedule `{name}`: {suggest('queue', 'schedules')} shows all.", response)
     cluster.print_response(response, lambda: None)
 
 
