@@ -164,5 +164,8 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
                 await site.ask(ADMIN, "queue.push", queue=f"{prefixes[0]}flight", payload=1)
             body = (await filled(text, prefixes, new_id)).replace("RECEIPT", delivery["receipt"])
             found[case], _ = await send(user, name, json.loads(body))
+            if name == "queue.schedule":
+                # The next case may use the name for another queue.
+                await site.ask(ADMIN, "queue.unschedule", name=json.loads(body)["name"])
 
     assert found == expected

@@ -88,7 +88,7 @@ def test_containers_share_a_generated_secret(tmp_path, topology):
 
 
 @pytest.mark.long
-def test_image_of_the_last_release_accepts_the_variables_of_the_compose_files(tmp_path):
+def test_image_of_the_floor_release_accepts_the_variables_of_the_compose_files(tmp_path):
     """It also rejects a name with an underscore, if the name resembles one of its settings."""
     check_out(FLOOR_RELEASE, tmp_path / "old")
     shell = ANONYMOUS | {"MUFAKAT_CLUSTER_SECRET": "s" * 16}

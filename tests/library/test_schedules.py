@@ -1,14 +1,16 @@
 """Tests the methods of `Queue` for schedules."""
 
-import asyncio
-
 import pytest
 from click.testing import CliRunner
 
 import mufakat
+import mufakat.sync
 from mufakat._connection.unsupported import NOT_UPGRADED
 from mufakat_cli.commands import DATA
+from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import scripted
+from tests.released import FLOOR_RELEASE
+from tests.released.checkout import released_node
 
 #: The responses to the field `queue` of `queue.unschedule`, from a node of 0.5.0 and from a newer node of its group.
 OLDER = {
@@ -44,15 +46,21 @@ async def test_queue_neither_replaces_nor_deletes_the_schedule_of_another_queue(
     await reports.schedule(key, payload="print", every=3_600)
 
 
-async def test_name_of_another_queue_is_not_sent_to_a_node_that_would_accept_it():
-    async with scripted(queue_schedules=listed("backups")) as (client, node):
-        with pytest.raises(mufakat.Refused, match="`backups` already has a schedule `nightly`"):
-            await client.queue("reports").schedule("nightly", payload=1, every=60)
-        words = ["queue", "schedule", "nightly", "reports", "1", "--every", "60", "--nodes", node.address]
-        done = await asyncio.to_thread(CliRunner().invoke, DATA, words)
+@pytest.mark.long
+@pytest.mark.cluster
+def test_schedule_stays_with_its_queue_at_a_released_node(tmp_path):
+    with released_node(FLOOR_RELEASE, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
+        address = f"127.0.0.1:{node.port}"
+        with mufakat.sync.connect(address, timeout=WITHIN_SECONDS) as mk:
+            backups, reports = mk.queue("backups"), mk.queue("reports")
+            backups.schedule("nightly", payload=1, every=3_600)
 
-    assert (done.exit_code, "`backups` already has a schedule `nightly`" in done.output) == (2, True)
-    assert not node.of("queue.schedule")
+            with pytest.raises(mufakat.Refused, match="`backups` already has a schedule `nightly`"):
+                reports.schedule("nightly", payload=1, every=3_600)
+            for words in ("schedule nightly reports 1 --every 60", "unschedule nightly --queue reports"):
+                assert CliRunner().invoke(DATA, f"queue {words} --nodes {address}").exit_code == 2
+
+            assert [each.unschedule("nightly") for each in (reports, backups, backups)] == [False, True, False]
 
 
 @pytest.mark.parametrize("refusal", OLDER.values(), ids=list(OLDER))

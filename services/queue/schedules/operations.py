@@ -101,7 +101,7 @@ async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Sched
         # The state machine does not check the name yet. This check misses only a concurrent request.
         conflict = name_conflict((await call.linearizable()).store, command)
         if conflict is not None:
-            raise error_of(conflict)
+            raise error_of({**conflict})
     if shortage(call.context, call.node()):
         stored = (await call.linearizable()).store.schedules
         old, new = stored.get(command.name), ScheduleState(command, revision=0, settled_ms=0, next_ms=0)

@@ -138,7 +138,7 @@ async def add_schedule(clients, number):
 
 
 async def change_schedule(clients, size):
-    await clients.ask("queue.schedule", name=named(0), queue="other", payload=clients.new_name(), every=24 * HOUR)
+    await clients.ask("queue.schedule", name=named(0), queue=named(0), payload=clients.new_name(), every=24 * HOUR)
     await job(clients, size)
 
 
