@@ -299,7 +299,7 @@ def warnings(context: NodeContext, statuses: dict[str, NodeStatus]) -> list[str]
     if context.redis_port.problem:
         found.append(context.redis_port.problem)
     if context.token_file_problem:
-        found.append(f"the token file is unusable, so its last tokens stay valid: {context.token_file_problem}")
+        found.append(f"the token file is unusable: {context.token_file_problem}")
     for group, each in statuses.items():
         if count := each.damaged_payloads:
             found.append(f"{group} has damaged payloads ({count}); run `mufakat repair {context.node_id}`")

@@ -374,7 +374,7 @@ def _overloads(responses: Reports) -> Iterator[Finding]:
 def _token_files(responses: Reports) -> Iterator[Finding]:
     for node, response in responses.items():
         if problem := response.token_file_problem:
-            what = f"{node} keeps its previous tokens, also revoked ones: {problem}."
+            what = f"{node} has an unusable token file: {problem}."
             yield Finding(what, "Correct the token file. The node then applies it without a restart.")
 
 

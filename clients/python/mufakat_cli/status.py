@@ -65,7 +65,7 @@ def _print(view: ClusterView[NodeView]) -> None:
         if report.redis_problem:
             click.echo(visible(advice(f"Warning: {report.redis_problem}.")))
         if report.token_file_problem:
-            click.echo(visible(f"Warning: {node} keeps its previous tokens: {report.token_file_problem}."))
+            click.echo(visible(f"Warning: {node} has an unusable token file: {report.token_file_problem}."))
     if versions := differing({node: report.version for node, report in reports.items()}):
         click.echo(visible(versions))
 

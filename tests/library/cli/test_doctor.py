@@ -63,9 +63,9 @@ def test_only_an_old_eviction_policy_that_nobody_has_chosen_is_reported(policy, 
 
 
 def test_unusable_token_file_is_reported():
-    found = findings(b=status(token_file_problem="/tokens is empty"))
+    found = findings(b=status(token_file_problem="/tokens is missing"))
 
-    assert found == "b keeps its previous tokens, also revoked ones: /tokens is empty."
+    assert found == "b has an unusable token file: /tokens is missing."
 
 
 def test_full_disk_limit_is_reported_once_with_the_largest_queue():

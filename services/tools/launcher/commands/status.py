@@ -124,7 +124,7 @@ def _remarks(backend: Backend, view: LocalView) -> list[str]:
         remarks.append(f"Redis's clients: {scheme}://{addresses[0]}")
     remarks += [f"Warning: {report.redis_problem}." for report in reports if report.redis_problem]
     problems = sorted({report.token_file_problem for report in reports if report.token_file_problem})
-    remarks += [f"Warning: {problem}. The previous tokens stay valid." for problem in problems]
+    remarks += [f"Warning: {problem}." for problem in problems]
     frees = [report.disk.free_bytes for report in reports if report.disk]
     if frees:
         differ = len({in_bytes(free) for free in frees}) > 1
