@@ -92,4 +92,4 @@ class Cache(MufakatUser):
 
     @task(1)
     def write(self) -> None:
-        self.ask("/cache/put", key=self.any_key(), val=self.value, ttl=60)
+        self.ask("/cache/put", key=self.any_key(), val=self.value, ttl=60, evictable=True)

@@ -211,7 +211,7 @@ class Metrics:
     cache_tags = GaugeFamily("Distinct tags on cache lines")
     cache_invalidated_total = CounterFamily("Cache lines invalidated by tag, as seen by this node")
     cache_eviction_policy = GaugeFamily("1 for the eviction policy in force", "policy")
-    cache_permanent_evicted_total = CounterFamily("Keys that were meant to stay, but that `volatile-first` evicted")
+    cache_permanent_evicted_total = CounterFamily("Keys that were meant to stay, but that the full cache evicted")
     cache_watching = GaugeFamily("Clients that watch changes at this node")
     cache_watch_gaps_total = CounterFamily("Times that a watcher was notified of missed changes")
 

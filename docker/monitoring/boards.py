@@ -546,7 +546,7 @@ CACHE = Board(
             Panel("Watching clients", "They are notified of each change.", {"{{instance}}": "cache_watching{@}"}),
             Panel(
                 "Permanent keys evicted",
-                "Keys that were meant to stay, but that the policy volatile-first evicted.",
+                "Keys that were meant to stay, but that the full cache evicted.",
                 {"keys": "max(rate(cache_permanent_evicted_total{@}[rate]))"},
                 "ops",
             ),

@@ -162,7 +162,7 @@ class Values(Answer, kw_only=True):
 
 class Row(Struct, kw_only=True):
     """The metadata of one cache line. `type` is its Redis type; a JSON value always has the type `string`.
-    `evictable` is true for a copy, which the default policy may evict."""
+    `evictable` is true for a value that the default policy may evict: a copy, or a legacy line."""
 
     key: str
     type: str

@@ -65,9 +65,10 @@ class ItemBody(Struct, forbid_unknown_fields=True):
     ttl: Ttl | None = None
     if_version: Annotated[Version | None, Meta(description="0: only if absent")] = None
     tags: TagList = []
-    evictable: Annotated[bool | None, Meta(description="whether the value is a copy, which a full cache evicts")] = (
-        None
-    )
+    evictable: Annotated[
+        bool | None,
+        Meta(description="whether the value is a copy, which a full cache evicts; by default only with `lease`"),
+    ] = None
 
 
 class PutBody(ItemBody, forbid_unknown_fields=True):
@@ -219,16 +220,14 @@ def edit_of(context: NodeContext, body: EditBody) -> EditLine:
     return EditLine(key, body.if_version, context.node_id, value, ttl_ms, tags)
 
 
-def is_copy(item: ItemBody, *, is_plain: bool, is_fill: bool = False) -> bool:
-    """Returns whether the default policy may evict the value. A commit and a conditional write are not plain."""
-    if item.evictable is not None:
-        return item.evictable
-    return is_plain and (is_fill or item.ttl is not None or bool(item.tags))
+def is_copy(body: PutBody) -> bool:
+    """Returns whether the writer has declared the value a copy, which the default policy may evict."""
+    return body.lease is not None if body.evictable is None else body.evictable
 
 
-def copies_of(items: list[ItemBody], *, is_plain: bool) -> tuple[int, ...]:
+def copies_of(items: list[ItemBody]) -> tuple[int, ...]:
     """Returns the positions of the copies."""
-    return tuple([position for position, item in enumerate(items) if is_copy(item, is_plain=is_plain)])
+    return tuple([position for position, item in enumerate(items) if item.evictable])
 
 
 def _check_size(context: NodeContext, value: bytes) -> None:
@@ -267,8 +266,7 @@ def conditional_write_of(context: NodeContext, body: CommitBody) -> ConditionalW
         raise bad_request("The commit is empty; provide `items`, `delete` or `if_versions`.")
     if count > KEYS_MAX:
         raise bad_request(f"The request names {count} keys; at most {KEYS_MAX} are allowed.")
-    copies = copies_of(body.items, is_plain=False)
-    return ConditionalWrite(tuple(versions.items()), tuple(changes), context.node_id, copies=copies)
+    return ConditionalWrite(tuple(versions.items()), tuple(changes), context.node_id, copies=copies_of(body.items))
 
 
 def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
-from mufakat_server.raft.errors import NotKnownToAll, RaftError
+from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
@@ -19,7 +19,7 @@ from . import GROUP
 from .replica import CacheReplica
 from .replicated.commands import SetEviction
 from .replicated.eviction import PERMANENT_EVICTED_TOPIC
-from .replicated.eviction_policies import POLICIES, PolicyName
+from .replicated.eviction_policies import PolicyName
 from .replicated.machine import CacheMachine
 from .replicated.results import SetEvictionResult
 
@@ -48,9 +48,11 @@ class Eviction(Answer, kw_only=True):
 
 class EvictionAndUsage(Eviction, kw_only=True):
     """The eviction policy in force, and the usage of the two limits above which the cache evicts. `chosen` is false
-    until an admin sets a policy."""
+    until an admin sets a policy. `legacy_lines` counts the values from before an upgrade that are no copies, but stay
+    evictable until they are written again or an admin sets a policy."""
 
     chosen: bool
+    legacy_lines: int
     lines: int
     lines_max: int
     bytes: int
@@ -66,6 +68,7 @@ async def show_eviction(call: Call[CacheMachine], body: EvictionQuery) -> Evicti
     return EvictionAndUsage(
         policy=store.policy.name,
         chosen=store.is_policy_set,
+        legacy_lines=store.count_evictable_legacy(),
         lines=used.lines,
         lines_max=store.in_force["lines_max"],
         bytes=used.bytes,
@@ -87,11 +90,6 @@ async def set_eviction(call: Call[CacheMachine], body: EvictionBody) -> Eviction
 
 async def set_policy(call: Call[CacheMachine], name: str) -> SetEvictionResult:
     """Replicates the policy and returns the result. Raises the errors of `Call.replicate`."""
-    # An older node would ignore the name. A node that lags must not reject it, so it catches up first.
-    if POLICIES[name].since > call.node().machine.version:
-        await call.linearizable()
-        if POLICIES[name].since > call.node().machine.version:
-            raise NotKnownToAll
     result = await call.replicate(SetEviction(name))
     if result["ok"]:
         logger.warning("the eviction policy was set", policy=name, asked_from=call.asked_from)
@@ -102,10 +100,9 @@ async def set_initial_policy(context: NodeContext, node: CacheReplica) -> None:
     """Proposes the policy of this node's settings, until the cache has a policy."""
     name = context.settings.cache_initial_eviction
     while name and not node.machine.inner.store.is_policy_set:
-        # The group may have no leader yet, or an older log version.
-        if POLICIES[name].since <= node.machine.version:
-            with suppress(RaftError):
-                await propose(node, SetEviction(name, is_initial=True))
+        # The group may have no leader yet.
+        with suppress(RaftError):
+            await propose(node, SetEviction(name, is_initial=True))
         await asyncio.sleep(POLL_S)
 
 

@@ -103,5 +103,5 @@ def _row(context: NodeContext, store: LineStore, found: Line, now_ms: int) -> Ro
         tags=list(found.tags),
         pending=None,
         expires_in_s=None if deadline_ms is None else (deadline_ms - now_ms) / 1000,
-        evictable=found.category in COPY_CATEGORIES,
+        evictable=found.category in COPY_CATEGORIES or not (store.is_policy_set or store.is_protected(found)),
     )

@@ -117,12 +117,12 @@ def _register_metrics(context: NodeContext, node: CacheReplica, local: LocalCach
 async def put(call: Call[CacheMachine], body: bodies.PutBody) -> answers.Written | NotKept:
     """Write a value. With `if_version`, write only if the key has that version.
 
-    By default, a full cache evicts only *copies*. A value is a copy if it has `ttl`, `tags` or `lease`, but no
-    `if_version`. The field `evictable` overrides that.
+    By default, a full cache evicts only *copies*. A value is a copy if it has `"evictable": true`, or if it has
+    `lease` and no `evictable`. A `ttl` or a tag does not make it one.
     """
     context = call.context
     key, value, ttl_ms, if_version, tags = bodies.item_of(context, body)
-    is_copy = bodies.is_copy(body, is_plain=if_version is None, is_fill=body.lease is not None)
+    is_copy = bodies.is_copy(body)
     command = Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease, body.keep_copy, is_copy)
     return done_of(await write(call, command, len(key) + len(value)), answers.Written)
 
@@ -266,16 +266,15 @@ def _tags(body: Any) -> Iterable[str]:
 async def mput(call: Call[CacheMachine], body: bodies.PutManyBody) -> answers.Written | NotKept:
     """Write several values atomically.
 
-    The request takes one log entry, unless it is large. If one item has `if_version`, only `evictable` makes a value
-    a copy.
+    The request takes one log entry, unless it is large. Only `evictable` makes a value a copy, which a full cache may
+    evict.
     """
     context = call.context
     # Omit empty tags, as the fingerprints of stored idempotency keys do.
     items = tuple(item if item[-1] else item[:-1] for item in (bodies.item_of(context, each) for each in body.items))
     if len({key for key, *_ in items}) < len(items):
         raise bad_request("The field `items` contains a key twice; list each key once.")
-    copies = bodies.copies_of(body.items, is_plain=all([item.if_version is None for item in body.items]))
-    command = PutMany(items, context.node_id, copies)
+    command = PutMany(items, context.node_id, bodies.copies_of(body.items))
     return done_of(await write(call, command, bodies.size_of(body.items)), answers.Written)
 
 

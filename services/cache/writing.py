@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.raft.errors import NoLeader, NotKnownToAll, OutcomeUnknown, Reserved
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.replicated.versions import COPIES_SINCE, since
+from mufakat_server.services.base.replicated.versions import since
 
 from .local.parts import local_cache
 from .local.write_batcher import WriteCommand
@@ -40,9 +40,6 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
     write_batcher = local_cache(context).write_batcher
     if size > (limits := limits_of(context)).command_bytes:
         raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The write has {size} bytes") + ".")
-    if machine.version < COPIES_SINCE:
-        # Like all lines of that time, the value is protected once the version rises.
-        command = _without_copies(command)
     if size > WHOLE_BYTES_MAX:
         return write_batcher.on_result(command, await _write_in_pieces(call, command))
     # A variable for the store would keep it in memory through the traceback of a failed write.
@@ -68,8 +65,8 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
 
 
 def _without_copies(command: WriteCommand) -> WriteCommand:
-    """Returns the command as it is before `COPIES_SINCE`. This form also identifies the request, so that a retry is
-    recognized after the version has risen."""
+    """Returns the form of the command that identifies its request. It omits the marks of copies, because releases
+    differ in which values they mark, and a retry may reach a node of another release."""
     if type(command) is Put and command.is_copy:
         return replace(command, is_copy=False)
     if isinstance(command, PutMany | ConditionalWrite) and command.copies:

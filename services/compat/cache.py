@@ -63,6 +63,7 @@ STORE = Conversion(
 LINES = Conversion(
     moved=("_newest", "_orders", "expiring", "field_deadlines", "length", "parts", "pinned", "usage"),
     replaced=("bytes",),
+    unused=("legacy_below",),
 )
 
 

@@ -188,7 +188,7 @@ class Http:
             await self._poster.change("/queue/ack_batch", messages=receipts)
 
     async def put(self, key: str, value: str) -> None:
-        answer = await self._poster.change("/cache/put", key=key, val=value, ttl=3_600)
+        answer = await self._poster.change("/cache/put", key=key, val=value, ttl=3_600, evictable=True)
         assert answer["ok"], answer
 
     async def get(self, key: str) -> Any:

@@ -144,7 +144,7 @@ def test_data_that_does_not_fit_is_written_only_with_the_proposed_settings(nodes
 def test_import_into_a_cache_full_of_copies_keeps_the_default_policy_and_all_other_data(nodes, source):
     source.mset({f"key:{number}": 1 for number in range(80)})
     nodes.set_limits(lines_max=100)
-    items = [{"key": "only here", "val": 1}, *({"key": f"copy:{n}", "val": 1, "ttl": 600} for n in range(99))]
+    items = [{"key": "only here", "val": 1}, *({"key": f"copy:{n}", "val": 1, "evictable": True} for n in range(99))]
     assert ask(nodes.cluster.port("node1"), "/cache/mput", {"items": items})[0] == 200
 
     imported = nodes.run("import", source.url)

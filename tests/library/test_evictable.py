@@ -11,8 +11,6 @@ import mufakat
 import mufakat.sync
 from mufakat._celery.transient import publish
 from mufakat.taskiq import MufakatResultBackend
-from tests.library.scripted import scripted
-from tests.released.checkout import released_node
 
 pytestmark = pytest.mark.long
 
@@ -21,15 +19,16 @@ def marks(node, prefix):
     """Returns `evictable` for each key with this prefix."""
     with mufakat.sync.connect(node) as mk:
         lines = mk.ask("cache.lines", {"prefix": prefix}, changes=False)["lines"]
-    return [line.get("evictable") for line in lines]
+    return [line["evictable"] for line in lines]
 
 
-def write_all(node, prefix, **options):
+def write_all(node, prefix, of_cache, options):
     with mufakat.sync.connect(node) as mk:
-        cache = mk.cache(prefix=prefix)
+        cache = mk.cache(prefix=prefix, **of_cache)
         cache.put("a", 1, **options)
         cache.put_many({"b": 1}, **options)
         cache.commit({"c": 1}, **options)
+        cache.incr("d")
     return marks(node, prefix)
 
 
@@ -57,16 +56,25 @@ async def write_results(node):
 
 
 @pytest.mark.parametrize(
-    ("options", "expected"),
+    ("of_cache", "options", "is_copy"),
     [
-        ({}, [False, False, False]),
-        ({"ttl": 60}, [True, True, False]),
-        ({"ttl": 60, "evictable": False}, [False, False, False]),
-        ({"evictable": True}, [True, True, True]),
+        ({}, {}, False),
+        ({}, {"ttl": 60, "tags": ["t"]}, False),
+        ({}, {"evictable": True}, True),
+        ({"evictable": True}, {}, True),
+        ({"evictable": True}, {"evictable": False}, False),
     ],
 )
-def test_evictable_overrides_the_default(node, tmp_path, options, expected):
-    assert write_all(node, tmp_path.name, **options) == expected
+def test_write_or_its_cache_declares_a_copy_but_a_counter_is_none(node, tmp_path, of_cache, options, is_copy):
+    assert write_all(node, tmp_path.name, of_cache, options) == [is_copy] * 3 + [False]
+
+
+async def test_async_cache_declares_copies(node, tmp_path):
+    async with mufakat.connect(node) as mk:
+        await mk.cache(prefix=tmp_path.name, evictable=True).put("a", 1)
+        await mk.cache(prefix=tmp_path.name).put("b", 1, ttl=60)
+
+    assert await asyncio.to_thread(marks, node, tmp_path.name) == [True, False]
 
 
 async def test_computed_values_are_copies_without_a_ttl(node, tmp_path):
@@ -93,33 +101,5 @@ async def test_text_is_not_taken_for_true(nowhere):
     async with mufakat.connect(nowhere) as mk:
         with pytest.raises(TypeError, match="`evictable`"):
             await mk.cache().put("k", 1, evictable="false")
-
-
-@pytest.mark.parametrize(("method", "operation"), [("put", "put"), ("put_many", "mput"), ("commit", "commit")])
-async def test_older_node_gets_the_write_without_the_field_and_with_the_same_key(method, operation):
-    arguments, field = (("k", 1), "evictable") if method == "put" else (({"k": 1},), "items[0].evictable")
-
-    def respond(asked):
-        if "evictable" in str(asked.body):
-            return 400, {"reason": "bad_request", "detail": f"There is no field `{field}`; valid names are `key`."}
-        return {"version": 7}
-
-    async with scripted(**{f"cache_{operation}": respond}) as (mk, old):
-        await getattr(mk.cache(), method)(*arguments, ttl=5, evictable=False)
-
-    first, second = old.of(f"cache.{operation}")
-    assert second.body.get("items", [second.body]) == [{"key": "k", "val": 1, "ttl": 5}]
-    assert second.options["idempotency_key"] == first.options["idempotency_key"]
-
-
-@pytest.mark.nightly
-@pytest.mark.cluster
-async def test_adapters_work_with_a_node_of_0_4_0(tmp_path):
-    with released_node("eca1a505", tmp_path, start_seconds_max=60) as old:
-        node = f"http://127.0.0.1:{old.port}"
-
-        assert await asyncio.to_thread(write_all, node, "all:", evictable=True) == [None] * 3
-        async with mufakat.connect(node) as mk:
-            assert await mk.cache(prefix="all:").get_many(["a", "none", "c"]) == {"a": 1, "c": 1}
-        assert await asyncio.to_thread(write_by_dogpile, node) == [None] * 3
-        assert await write_results(node) == [None] * 4
+        with pytest.raises(TypeError, match="`evictable`"):
+            mk.cache(evictable="false")

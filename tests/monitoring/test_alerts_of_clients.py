@@ -107,7 +107,7 @@ def test_only_limits_that_reject_data_are_reported():
         for name in map(str, range(19)):
             call(world, "/lock/acquire", headers={"Idempotency-Key": name}, key=name, client_id="a", ttl=3600)
             call(world, "/queue/config", queue=name, visibility=5)
-            call(world, "/cache/put", key=name, val=1, ttl=3600)
+            call(world, "/cache/put", key=name, val=1, evictable=True)
         alerts.after(14)
         alerts.after(2, alert("LimitNear", group="lock", limit="holds_max"))
 

@@ -11,16 +11,13 @@ import msgspec
 from ._arguments import seconds, several, text
 from ._caching.cached_call import CachedCall, note_write
 from ._caching.call_keys import CallKey, CallKeys, Invalidation
-from ._caching.evictable import is_unknown_to_node, without_evictable
 from ._caching.filling import LEASE_SECONDS_MAX as LEASE_SECONDS_MAX
 from ._caching.filling import Filling
 from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
 from ._caching.results import ResultType, result_type_of
 from ._client_base import ClientBase
 from ._connection.subscription import Subscription
-from ._connection.unsupported import is_unknown
 from ._values import as_stored, checked_batches, from_stored
-from .errors import Refused
 
 #: Maximum number of changes that a watcher buffers.
 WATCHED_MAX = 1_000
@@ -108,9 +105,10 @@ class Cache:
     higher *version*. Pass that number as `if_version` to write only if nobody else has changed the key.
     """
 
-    def __init__(self, client: ClientBase, prefix: str) -> None:
+    def __init__(self, client: ClientBase, prefix: str, *, evictable: bool = False) -> None:
         self._client = client
         self._prefix = prefix
+        self._evictable = _checked_evictable(evictable)
 
     @overload
     async def get(self, key: str) -> Any: ...
@@ -149,21 +147,11 @@ class Cache:
         names = [prefix + key if type(key) is str else self._name(key) for key in several(keys, "keys")]
         found: dict[str, Any] = {}
         for first in range(0, len(names), READ_TOGETHER_MAX):
-            found |= await self._read(names[first : first + READ_TOGETHER_MAX])
+            body = {"keys": names[first : first + READ_TOGETHER_MAX], "only_values": True}
+            found |= (await self._ask("cache.mget", body, changes=False))["values"]
         if dict in map(type, found.values()):
             found = {name: from_stored(value) for name, value in found.items()}
         return {name.removeprefix(prefix): value for name, value in found.items()} if prefix else found
-
-    async def _read(self, names: list[str]) -> dict[str, Any]:
-        try:
-            answer = await self._ask("cache.mget", {"keys": names, "only_values": True}, changes=False)
-        except Refused as error:
-            # The nodes of 0.4.0 have only the long form.
-            if not is_unknown("only_values", error):
-                raise
-            answer = await self._ask("cache.mget", {"keys": names}, changes=False)
-            return {each["key"]: each["val"] for each in answer["items"] if each["hit"]}
-        return cast("dict[str, Any]", answer["values"])
 
     async def put(
         self,
@@ -182,8 +170,8 @@ class Cache:
             ttl: seconds until the value expires.
             tags: labels for deleting many values at once with `invalidate`.
             if_version: write only if the key has this version. 0 means that the key must be absent.
-            evictable: whether the value is a copy, which a full cache may evict. By default, it is one if it has
-                `ttl` or `tags`, but no `if_version`.
+            evictable: whether the value is a copy, which a full cache may evict. The default is the
+                `evictable` of `Client.cache`. A `ttl` or a tag does not make a value a copy.
 
         Returns:
             The new version.
@@ -193,11 +181,10 @@ class Cache:
             TypeError: the value has no JSON form, or has bytes in a list or a dict.
             ValueError: the value contains NaN or infinity.
         """
-        body = self._item(key, value, _option_fields(ttl, tags, evictable))
+        body = self._item(key, value, self._put_fields(ttl, tags, evictable))
         if if_version is not None:
             body["if_version"] = if_version
-        ask = self._ask if evictable is None else self._ask_with_evictable
-        return int((await ask("cache.put", body))["version"])
+        return int((await self._ask("cache.put", body))["version"])
 
     async def put_many(
         self,
@@ -208,10 +195,10 @@ class Cache:
         evictable: bool | None = None,
     ) -> None:
         """Writes several values like `put`. Each batch of up to 1,000 values or 512 KiB is written atomically."""
-        common = _option_fields(ttl, tags, evictable)
+        common = self._put_fields(ttl, tags, evictable)
         items = (self._item(key, value, common) for key, value in values.items())
         for batch in await self._batches(items):
-            await self._ask_with_evictable("cache.mput", {"items": batch})
+            await self._ask("cache.mput", {"items": batch})
 
     async def commit(
         self,
@@ -227,7 +214,7 @@ class Cache:
 
         Args:
             if_versions: commit only if each of these keys has the given version. 0 means absent.
-            evictable: True marks the values as copies, which a full cache may evict.
+            evictable: whether the values are copies, as in `put`.
 
         Returns:
             The version of all written values.
@@ -235,13 +222,13 @@ class Cache:
         Raises:
             VersionMismatch: a key has a different version than in `if_versions`.
         """
-        common = _option_fields(ttl, tags, evictable)
+        common = self._put_fields(ttl, tags, evictable)
         body = {
             "items": [self._item(key, value, common) for key, value in (values or {}).items()],
             "delete": [self._name(key) for key in several(delete, "delete")],
             "if_versions": {self._name(key): version for key, version in (if_versions or {}).items()},
         }
-        return int((await self._ask_with_evictable("cache.commit", body))["version"])
+        return int((await self._ask("cache.commit", body))["version"])
 
     async def delete_many(self, keys: Iterable[str]) -> None:
         """Deletes several keys like `delete`. Each batch of up to 1,000 keys or 512 KiB is deleted atomically."""
@@ -260,7 +247,7 @@ class Cache:
         return bool((await self._ask("cache.delete", {"key": self._name(key), **more}))["deleted"])
 
     async def incr(self, key: str, by: int = 1, *, ttl: float | None = None, initial_ttl: float | None = None) -> int:
-        """Adds `by` to a counter and returns the new value. An absent key counts as 0.
+        """Adds `by` to a counter and returns the new value. An absent key counts as 0. A counter is never a copy.
 
         Args:
             ttl: seconds until the counter expires. Each call starts this time again.
@@ -451,26 +438,22 @@ class Cache:
         note_write(name := self._name(key))
         return name
 
+    def _put_fields(self, ttl: float | None, tags: Sequence[str], evictable: bool | None) -> dict[str, Any]:
+        fields = _option_fields(ttl, tags)
+        if evictable is not None:
+            fields["evictable"] = _checked_evictable(evictable)
+        elif self._evictable:
+            fields["evictable"] = True
+        return fields
+
     def _item(self, key: str, value: Any, options: Mapping[str, Any]) -> dict[str, Any]:
         return {"key": self._written(key), "val": as_stored(value), **options}
 
     async def _batches(self, items: Iterable[Any]) -> list[list[msgspec.Raw]]:
         return await checked_batches(items)
 
-    async def _ask(
-        self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None
-    ) -> dict[str, Any]:
-        return await self._client.calls.ask(operation, body, changes=changes, key=key)
-
-    async def _ask_with_evictable(self, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
-        # Both forms share a key, because a newer node may have executed the first one before a failover.
-        key = self._client.unbound_calls.new_key()
-        try:
-            return await self._ask(operation, body, key=key)
-        except Refused as error:
-            if not is_unknown_to_node(error):
-                raise
-        return await self._ask(operation, without_evictable(body), key=key)
+    async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
+        return await self._client.calls.ask(operation, body, changes=changes)
 
 
 class _Watching:
@@ -516,14 +499,16 @@ def _lease_of(lease: float | None) -> float | None:
     return None if lease is None else seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX)
 
 
-def _option_fields(ttl: float | None, tags: Sequence[str], evictable: bool | None = None) -> dict[str, Any]:
+def _option_fields(ttl: float | None, tags: Sequence[str]) -> dict[str, Any]:
     body: dict[str, Any] = {}
     if ttl is not None:
         body["ttl"] = seconds(ttl, "ttl", above=True)
     if tags:
         body["tags"] = [text(tag, "tag") for tag in several(tags, "tags")]
-    if evictable is not None:
-        if not isinstance(evictable, bool):
-            raise TypeError(f"`evictable` must be True, False or None, not {evictable!r}.")
-        body["evictable"] = evictable
     return body
+
+
+def _checked_evictable(evictable: bool) -> bool:
+    if not isinstance(evictable, bool):
+        raise TypeError(f"`evictable` must be True or False, not {evictable!r}.")
+    return evictable

@@ -208,9 +208,16 @@ class Client(ClientBase):
         """
         return await send_all(self, drafts, key)
 
-    def cache(self, *, prefix: str = "") -> Cache:
-        """Returns the cache. `prefix` is prepended to every key."""
-        return Cache(self, prefix)
+    def cache(self, *, prefix: str = "", evictable: bool = False) -> Cache:
+        """Returns the cache.
+
+        Args:
+            prefix: is prepended to every key.
+            evictable: declares the values of `put`, `put_many` and `commit` *copies*, which a full cache may evict.
+                Use it for values that the program can compute again. The results of `cached` and `get_or_set` are
+                always copies.
+        """
+        return Cache(self, prefix, evictable=evictable)
 
     async def run(self, *, drain: float = DRAIN_SECONDS, stop: asyncio.Event | None = None) -> None:
         """Runs all workers registered on this client's queues, until `stop` is set or SIGTERM arrives.

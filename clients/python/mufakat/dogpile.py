@@ -144,10 +144,8 @@ class MufakatBackend(BytesBackend):
 class _BriefCache(Cache):
     """A cache whose requests fail fast during an outage, because they go through the client's circuit breaker."""
 
-    async def _ask(
-        self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None
-    ) -> dict[str, Any]:
-        return await self._client.cache_breaker.ask(operation, body, changes=changes, key=key)
+    async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
+        return await self._client.cache_breaker.ask(operation, body, changes=changes)
 
 
 @dataclass(eq=False, slots=True)

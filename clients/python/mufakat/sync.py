@@ -190,9 +190,9 @@ class Client:
         made = [*several(drafts, "drafts")]
         return self._portal.run(self._client.send_all(made, key=key))
 
-    def cache(self, *, prefix: str = "") -> Cache:
-        """Returns the cache. `prefix` is prepended to every key."""
-        return Cache(self._portal, self._client.cache(prefix=prefix))
+    def cache(self, *, prefix: str = "", evictable: bool = False) -> Cache:
+        """Returns the cache; see `mufakat.Client.cache`."""
+        return Cache(self._portal, self._client.cache(prefix=prefix, evictable=evictable))
 
     def ask(
         self,

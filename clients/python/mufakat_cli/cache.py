@@ -84,7 +84,7 @@ def get_command(cluster: Cluster, key: str, db: int | None, *, is_raw: bool) -> 
 @click.option(
     "--evictable/--no-evictable",
     default=None,
-    help="Whether VALUE is a copy, which a full cache evicts. Default: with --ttl or --tag, and no --if-version.",
+    help="Whether VALUE is a copy, which a full cache evicts. Default: no, even with --ttl.",
 )
 @with_cluster_and_json
 def put_command(
@@ -160,7 +160,7 @@ def eviction_command(cluster: Cluster, policy: str | None) -> None:
     The last three policies also evict sessions and counters. They are for a cluster that holds nothing but copies.
 
     \b
-    copies-lru      only copies (see `put --help`), and nothing that Redis clients wrote; the default
+    copies-lru      only copies, such as values with `put --evictable`; the default
     noeviction      nothing; a write that does not fit is rejected
     volatile-first  plain strings; last those that Redis clients wrote without an expiry
     volatile-lru    keys with an expiry, except locks

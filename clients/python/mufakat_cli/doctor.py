@@ -60,7 +60,7 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
 def _check_cluster(cluster: Cluster) -> tuple[list[Finding], str]:
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
-    from .findings import findings_of, has_default_eviction
+    from .findings import findings_of, is_cache_ready
     from .queue.schedules import PAGE_MAX as SCHEDULES_PAGE_MAX
     from .site import NodeResponses, Site, view_of
 
@@ -72,7 +72,7 @@ def _check_cluster(cluster: Cluster) -> tuple[list[Finding], str]:
             with suppress(CommandFailed):
                 (limits,) = await site.ask_all("admin.limits")
             eviction: NodeResponses = {}
-            if has_default_eviction(status):
+            if is_cache_ready(status):
                 with suppress(CommandFailed):
                     (eviction,) = await site.ask_all("cache.eviction")
             return [status, elections, limits, eviction], site.groups

@@ -52,8 +52,6 @@ BLOCKED_SCHEDULE_SECONDS = 900.0
 LIMITED_SECONDS = 600.0
 #: The cache's limits for the keys that it never evicts, and the limits that they are a share of.
 PROTECTED_SHARES = {"pinned_lines_max": "lines_max", "pinned_bytes_max": "bytes_max"}
-#: From this log version on, the cache's default policy evicts only copies.
-COPIES_LOG_VERSION = 19
 
 #: Pairs of (text, advice). If a node's reason for not being ready contains the text, the advice is shown. The advice
 #: is empty if such a reason already says what to do.
@@ -115,7 +113,7 @@ def findings_of(
         groups: all Raft groups of the cluster.
         limits: the responses to `admin.limits`, if the token allows that operation.
         schedules: the rows of `queue.schedules`.
-        eviction: the responses to `cache.eviction`, if `has_default_eviction`.
+        eviction: the responses to `cache.eviction`, if `is_cache_ready`.
     """
     view = view_of(status)
     members, responses = view.replicas, view.reports
@@ -408,10 +406,9 @@ def _memory_limits(responses: Reports) -> Iterator[Finding]:
             )
 
 
-def has_default_eviction(status: NodeResponses) -> bool:
-    """Returns True if the cache is ready, and its log version has the policy `copies-lru`."""
+def is_cache_ready(status: NodeResponses) -> bool:
     known = [each.known for each in view_of(status).replicas if each.group == "cache" and each.known]
-    return any(each.ready and each.version >= COPIES_LOG_VERSION for each in known)
+    return any(each.ready for each in known)
 
 
 def _unchosen_policy(responses: NodeResponses) -> Iterator[Finding]:
@@ -423,6 +420,13 @@ def _unchosen_policy(responses: NodeResponses) -> Iterator[Finding]:
             "Raise its `bytes_max` and `lines_max` on the web page or with `POST /admin/limits`, and run "
             "`mufakat cache eviction copies-lru`. If the cache holds nothing but copies, confirm the old policy with "
             "`mufakat cache eviction volatile-first`.",
+        )
+    elif legacy := max([each.get("legacy_lines", 0) for each in answers], default=0):
+        yield Finding(
+            f"`cache` was too full at its upgrade to protect its keys. It protects new writes, but may still evict "
+            f"the older keys that are no copies ({legacy}).",
+            "If they include counters or sessions, raise its `bytes_max` and `lines_max` on the web page or with "
+            "`POST /admin/limits`, and run `mufakat cache eviction copies-lru`. Otherwise, let the cache evict them.",
         )
 
 
@@ -443,7 +447,7 @@ def _limits(responses: NodeResponses, queues: Sequence[Mapping[str, Any]]) -> It
             other = "raise the limit on the web page" if "default" in limit else "see docs/reference/limits.md"
             if name in PROTECTED_SHARES:
                 what += " These keys are never evicted."
-                other = f"raise `{PROTECTED_SHARES[name]}` on the web page"
+                other = f"raise `{PROTECTED_SHARES[name]}` on the web page, or put cached copies with `evictable`"
             names = _largest(queues, name) if group == "queue" and name in TOTAL_QUEUE_LIMITS else ()
             what += "".join(f" The largest queue is `{each}`." for each in names)
             yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.", names)

@@ -16,10 +16,10 @@ from math import inf
 
 from msgspec import Struct, field
 
-from mufakat_server.services.base.replicated.versions import COPIES_SINCE
+from mufakat_server.services.base.replicated.versions import COPIES_SINCE, DECLARED_COPIES_SINCE
 
 from .commands import BOOKKEEPING, DRAINING, ENQUEUING
-from .eviction_policies import CATEGORIES, COPIES_LRU, COPY, EXPIRING, RESERVE_DIVISOR, Policy
+from .eviction_policies import CATEGORIES, COPY, EXPIRING, LEGACY, PLAIN_STRING_CATEGORIES, RESERVE_DIVISOR, Policy
 from .limits import TAG_OVERHEAD_BYTES
 from .line import Line, counted_bytes_of
 from .results import WriteResult
@@ -44,28 +44,35 @@ class Usage(Struct, array_like=True):
     bytes: list[int] = field(default_factory=_zeros)
     tags: list[int] = field(default_factory=_zeros)
 
-    def add(self, line: Line, sign: int = 1) -> int:
-        """Returns the number of bytes that were added."""
-        category, size = line.category, sign * line.counted_bytes
+    def add(self, line: Line, sign: int = 1, category: int | None = None) -> int:
+        """Returns the number of bytes that were added. Pass `category` if the line may be a legacy line."""
+        category, size = line.category if category is None else category, sign * line.counted_bytes
         self.lines[category] += sign
         self.bytes[category] += size
         if line.tags:
             self.tags[category] += sign * len(line.tags)
         return size
 
-    def add_all(self, lines: list[Line]) -> int:
+    def add_all(self, lines: list[Line], category: int) -> int:
         """Works like `add` for lines of the same category, but faster."""
-        category, size = lines[0].category, counted_bytes_of(lines)
+        size = counted_bytes_of(lines)
         self.lines[category] += len(lines)
         self.bytes[category] += size
         self.tags[category] += sum([len(line.tags) for line in lines if line.tags])
         return size
 
+    def move_to_legacy(self) -> None:
+        """Counts all plain strings as legacy lines."""
+        for column in (self.lines, self.bytes, self.tags):
+            for category in PLAIN_STRING_CATEGORIES:
+                column[LEGACY + category], column[category] = column[category], 0
+
     def stored(self) -> list[list[int]]:
-        """Returns the form for a snapshot. It omits the categories of copies if they are empty, because a snapshot
-        before `COPIES_SINCE` must not have them."""
+        """Returns the form for a snapshot. It omits the categories of copies and of legacy lines if they are
+        empty, because the snapshots of older log versions must not have them."""
         columns = [self.lines, self.bytes, self.tags]
-        return columns if any(any(each[COPY:]) for each in columns) else [each[:COPY] for each in columns]
+        end = next(end for end in (COPY, LEGACY, len(CATEGORIES)) if not any(any(each[end:]) for each in columns))
+        return [each[:end] for each in columns]
 
     def complete(self) -> None:
         """Adds the categories that `stored` has omitted."""
@@ -149,7 +156,7 @@ class Admission:
         with_own = counted(growth.added_to(total, protects, ALL_CATEGORIES), tags_after)
         is_enqueuing = growth.is_enqueuing(purpose, protects)
         # Such a string may be the result of a job, but also a cached page. Pages must not lock the workers out.
-        is_halved = purpose == BOOKKEEPING and policy is COPIES_LRU and growth.written.lines[EXPIRING] > 0
+        is_halved = purpose == BOOKKEEPING and policy.is_default and growth.written.lines[EXPIRING] > 0
         for position, name in enumerate(_LIMITS):
             limit = limits[name]
             ceiling = quota = policy.quota(limit)
@@ -162,7 +169,7 @@ class Admission:
                 problem = "This write and the keys that cannot be evicted would exceed"
             else:
                 continue
-            advice = _advice(name, limit, version)
+            advice = _advice(policy, name, limit, version)
             return quota_refusal(name, limit, f"{problem} the cache's `{name}` of {limit}; {advice}.")
         return None
 
@@ -187,14 +194,17 @@ class Admission:
         return lowest
 
 
-def _advice(name: str, limit: int, version: int) -> str:
+def _advice(policy: Policy, name: str, limit: int, version: int) -> str:
     # A snapshot can contain the text (`SenderResults`), so it must be equal on the replicas of all releases.
     if version < COPIES_SINCE:
         return "delete some keys, or raise the limit with /admin/limits"
-    return (
+    advice = (
         f'delete some keys, raise the limit with `POST /admin/limits {{"group": "cache", "limits": {{"{name}": '
         f"{2 * limit}}}}}`, or choose what is evicted with `mufakat cache eviction POLICY`"
     )
+    if version >= DECLARED_COPIES_SINCE and policy.is_default:
+        advice += ". A `ttl` does not let the cache evict a value; put cached copies with `evictable`"
+    return advice
 
 
 def quota_refusal(name: str, limit: int, detail: str) -> WriteResult:

@@ -27,17 +27,18 @@ from .commands import (
 from .directory import I, M
 from .eviction_policies import (
     CLAIMED,
-    CLAIMED_BYTES_MAX,
     COPY,
     EXPIRING,
     EXPIRING_COPY,
     LOCK,
+    LOCK_BYTES_MAX,
     PERMANENT,
     PERMANENT_CATEGORIES,
     PINNED,
     PINNED_CATEGORIES,
     PINNED_EXPIRING,
     PLAIN,
+    lock_category,
 )
 from .expiry_and_invalidation import invalidate_key_tags
 from .line import Line, Removed, Written
@@ -174,7 +175,7 @@ def resolve(
                 expires_at, date_ms = store.expiry_of(source)
             elif source is None and ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
                 expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
-        is_claimed, is_lock = key in claimed and len(value) <= CLAIMED_BYTES_MAX, False
+        is_claimed, is_lock = key in claimed and len(value) <= LOCK_BYTES_MAX, False
         if not isinstance(value, bytes):
             category = PINNED if expires_at is None else _expiring_category(source or line, is_claimed)
         elif key in copies:
@@ -240,7 +241,7 @@ def _string_category(
     if not is_pinned and not was_pinned:
         return EXPIRING
     # Older snapshots cannot tell a lock from another pinned string that expires, such as a job queue's counter.
-    return LOCK if is_lock or context.version < SetClocks.SINCE else PINNED_EXPIRING
+    return lock_category(value, context.version) if is_lock or context.version < SetClocks.SINCE else PINNED_EXPIRING
 
 
 def await_holders(store: LineStore, context: ApplyContext) -> None:

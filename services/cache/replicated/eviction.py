@@ -20,7 +20,15 @@ from mufakat_server.services.base.replicated.versions import COPIES_SINCE, POLIC
 from . import line_changes
 from .admission import Growth, counted
 from .commands import STORING, MarkUsed, SetEviction
-from .eviction_policies import COPIES_LRU, COPY_CATEGORIES, LOCK, PERMANENT_CATEGORIES, POLICIES, VOLATILE_FIRST
+from .eviction_policies import (
+    COPIES_AND_LEGACY_LRU,
+    COPIES_LRU,
+    COPY_CATEGORIES,
+    LOCK,
+    PERMANENT_CATEGORIES,
+    POLICIES,
+    VOLATILE_FIRST,
+)
 from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES, TAG_OVERHEAD_BYTES
 from .line import Line, Written
 from .results import SetEvictionResult, WriteResult
@@ -32,7 +40,7 @@ EVICTED_PER_ENTRY_MAX = 1000
 #: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
 OVERSHOOT_DIVISOR = 16
 
-#: Event topic: `volatile-first` has evicted a key that was meant to stay (see `_was_meant_to_stay`).
+#: Event topic: the cache has evicted a key that was meant to stay (see `_was_meant_to_stay`).
 PERMANENT_EVICTED_TOPIC = Topic[None]("cache.permanent_evicted")
 
 #: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
@@ -43,6 +51,8 @@ EVICTION_BEHIND: WriteResult = {
 }
 #: The most that `text_bytes` counts for a character.
 _CHARACTER_BYTES_MAX = 4
+#: The policies that can evict a key whose writer or admin did not expect that.
+_LOSING_POLICIES = (VOLATILE_FIRST, COPIES_AND_LEGACY_LRU)
 
 
 def refusal(
@@ -77,7 +87,7 @@ def add_growth(
 ) -> None:
     """Adds the effect of replacing the lines of `keys` with `written`, or subtracts it if `sign` is -1."""
     for line in filter(None, map(store.row, keys)):
-        growth.freed.add(line, sign)
+        growth.freed.add(line, sign, store.lines.category_of(line))
     empty = store.directories.empty
     tags: set[str] = set()
     for each in written:
@@ -130,7 +140,7 @@ def evict(store: LineStore, context: ApplyContext) -> None:
         # If the large commit has replaced this line, clients must not be told that its key was evicted.
         is_replaced = isinstance(store.unsettled.get(line.key), Written)
         line_changes.drop(store, context, line, "move" if is_replaced else "evict")
-        if store.policy is VOLATILE_FIRST and not is_replaced and _was_meant_to_stay(store, context, line):
+        if store.policy in _LOSING_POLICIES and not is_replaced and _was_meant_to_stay(store, context, line):
             context.events.append((PERMANENT_EVICTED_TOPIC, None))
 
 
@@ -188,7 +198,7 @@ def adopt_default_policy(store: LineStore) -> None:
     """Switches to `copies-lru`, unless an admin has chosen a policy. Call this when the log reaches `COPIES_SINCE`.
 
     No existing line is marked as a copy, so all become protected. If they exceed the quota, the switch would make the
-    cache reject writes. The old policy then stays until an admin chooses.
+    cache reject writes. The old policy then stays until `protect_new_writes`.
     """
     protects = COPIES_LRU.protects
     total, tags = store.lines.usage.total(protects), store.tags.live_count
@@ -199,3 +209,16 @@ def adopt_default_policy(store: LineStore) -> None:
     fits = lines <= COPIES_LRU.quota(store.in_force["lines_max"]) and size <= COPIES_LRU.quota(store.bytes_max())
     if fits and not store.is_policy_set:
         store.policy, store.admission.lowest = COPIES_LRU, {}
+
+
+def protect_new_writes(store: LineStore) -> None:
+    """Ends a `volatile-first` that no admin has chosen. Call this when the log reaches `DECLARED_COPIES_SINCE`.
+
+    The lines that it could evict become legacy lines, which stay evictable. So a full cache still accepts writes.
+    """
+    if store.is_policy_set or store.policy is not VOLATILE_FIRST:
+        return
+    store.lines.move_to_legacy()
+    if store.large is not None:
+        store.large.progress.growth.freed.move_to_legacy()
+    store.policy, store.admission.lowest = COPIES_AND_LEGACY_LRU if store.lines.legacy_below else COPIES_LRU, {}

@@ -6,6 +6,7 @@ A snapshot has these rows:
     ["clocks", outages_ms, offsets]                             see `SetClocks`
     ["eviction", policy or None, spared_from, lowest]           see `LineStore` and `Admission`
     ["default_policy", policy]                                  see `eviction.adopt_default_policy`
+    ["legacy", legacy_below]                                    see `eviction.protect_new_writes`
     ["key_events", flags]                                       see `SetKeyEvents`
     ["sharers", node, ...]                                      see `SetSharing`
     ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet

@@ -17,7 +17,7 @@ from typing import Any
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Handler
 from mufakat_server.services.base.replicated.room import Footprint
-from mufakat_server.services.base.replicated.versions import COPIES_SINCE
+from mufakat_server.services.base.replicated.versions import COPIES_SINCE, DECLARED_COPIES_SINCE
 
 from . import eviction, fills, large_commits, room, snapshots, writes
 from .commands import (
@@ -89,6 +89,8 @@ class CacheMachine:
         """Adapts the state to a higher log version."""
         if before < COPIES_SINCE <= version:
             eviction.adopt_default_policy(self.store)
+        if before < DECLARED_COPIES_SINCE <= version:
+            eviction.protect_new_writes(self.store)
 
     def can_batch(self, command: Command) -> bool:
         """Commands never share a log entry, because the version of a value is the index of its entry."""

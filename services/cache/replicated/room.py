@@ -10,7 +10,7 @@ from mufakat_server.services.base.replicated.room import DISK_ROOM, MEMORY_ROOM,
 
 from .admission import ALL_CATEGORIES, RESERVE_DIVISORS, Growth, counted, quota_refusal
 from .commands import BOOKKEEPING, STORING
-from .eviction_policies import COPIES_LRU, PINNED_CATEGORIES
+from .eviction_policies import PINNED_CATEGORIES
 from .results import WriteResult
 from .store import LineStore
 from .tables.fill_leases import lease_bytes
@@ -51,11 +51,7 @@ def room_refusal(store: LineStore, growth: Growth, purpose: int) -> WriteResult 
     usage, protects, tags = store.lines.usage, store.policy.protects, store.tags.live_count
     lines = growth.written.lines
     has_pinned = any([lines[category] for category in PINNED_CATEGORIES])
-    if (
-        purpose == BOOKKEEPING
-        and not has_pinned
-        and (store.policy is COPIES_LRU or not any(compress(lines, protects)))
-    ):
+    if purpose == BOOKKEEPING and not has_pinned and (store.policy.is_default or not any(compress(lines, protects))):
         # Cached strings with an expiry would use up the reserve.
         purpose = STORING
 

@@ -10,7 +10,7 @@ from mufakat_server.common.structures.merge_sort import sorted_in_parts
 from mufakat_server.services.base.replicated.versions import COLUMNS_SINCE
 
 from .commands import Offsets
-from .eviction_policies import CATEGORIES, PINNED_CATEGORIES, POLICIES, VOLATILE_FIRST
+from .eviction_policies import CATEGORIES, COPIES_AND_LEGACY_LRU, PINNED_CATEGORIES, POLICIES, VOLATILE_FIRST
 from .large_commit_state import LargeCommitState, Progress
 from .line import Line
 from .line_rows import LineDecoder, LineEncoder
@@ -40,6 +40,8 @@ def snapshot(store: LineStore, version: int) -> Iterator[list[Any]]:
         head.append(["eviction", name, store.spared_from, dict(store.admission.lowest)])
     if not store.is_policy_set and store.policy is not VOLATILE_FIRST:
         head.append(["default_policy", store.policy.name])
+    if store.lines.legacy_below:
+        head.append(["legacy", store.lines.legacy_below])
     if store.key_events:
         head.append(["key_events", store.key_events])
     if store.sharers.nodes:
@@ -91,7 +93,7 @@ def _in_lru_order(store: LineStore, rows: Iterable[list[Any]]) -> Iterator[list[
         if row[0] == "lines":
             yield decoder.columns(row)
         elif (line := decoder.single(row)) is not None:
-            unsorted[line.category].append(line)
+            unsorted[store.lines.category_of(line)].append(line)
             if line.category in PINNED_CATEGORIES:
                 # This keeps the order of the snapshot, which differs from the LRU order.
                 store.pinned[line.key] = line
@@ -128,6 +130,10 @@ def _without_head(store: LineStore, records: Iterator[list[Any]], dead: list[tup
                 store.policy, store.is_policy_set = POLICIES[name], True
         elif record[0] == "default_policy":
             store.policy = POLICIES[record[1]]
+        elif record[0] == "legacy":
+            store.lines.legacy_below = record[1]
+            if not store.is_policy_set:
+                store.policy = COPIES_AND_LEGACY_LRU
         elif record[0] == "key_events":
             store.key_events = record[1]
         elif record[0] == "sharers":

@@ -20,7 +20,7 @@ from mufakat_server.services.base.replicated.limits import Limits
 from .admission import Admission, counted
 from .commands import Offsets
 from .directory import Directories, State
-from .eviction_policies import VOLATILE_FIRST
+from .eviction_policies import LEGACY_CATEGORIES, VOLATILE_FIRST
 from .large_commit_state import LargeCommitState
 from .limits import LIMITS, TAG_OVERHEAD_BYTES
 from .line import Line, Statistics, Transition
@@ -77,7 +77,7 @@ class LineStore:
         self.in_force = self.limits.in_force
         self.lines = self.lines_class()
         self.pinned, self.field_deadlines = self.lines.pinned, self.lines.field_deadlines
-        #: `is_policy_set`: an admin has chosen the policy. Otherwise `eviction.adopt_default_policy` may change it.
+        #: `is_policy_set`: an admin has chosen the policy. Otherwise a new log version may change it.
         self.policy, self.is_policy_set = VOLATILE_FIRST, False
         self.admission = Admission(self.lines.usage)
         #: The first log index of the write for which eviction is making room, or 0. Its lines are evicted last.
@@ -215,6 +215,14 @@ class LineStore:
     def may_have_existed(self, key: str, after_index: int) -> bool:
         """Returns whether a missing key may have been written after this log index."""
         return self.removals.may_have_existed(key, after_index)
+
+    def is_protected(self, line: Line) -> bool:
+        """Returns True if the policy never evicts this stored line."""
+        return self.policy.protects[self.lines.category_of(line)]
+
+    def count_evictable_legacy(self) -> int:
+        """Counts the legacy lines that the cache may evict because no admin has chosen a policy."""
+        return 0 if self.is_policy_set else sum([self.lines.usage.lines[each] for each in LEGACY_CATEGORIES])
 
     def protected_usage(self) -> tuple[int, int]:
         """Returns the number and the bytes of the lines that the policy never evicts."""

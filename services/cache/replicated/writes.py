@@ -19,6 +19,7 @@ from .eviction_policies import (
     PLAIN,
     WITH_EXPIRY,
     WITHOUT_EXPIRY,
+    lock_category,
 )
 from .expiry_and_invalidation import invalidate_key_tags
 from .line import Line, Written
@@ -111,8 +112,10 @@ def edit(store: LineStore, context: ApplyContext, command: EditLine) -> WriteRes
     if command.ttl_ms != KEEP_EXPIRY:
         expires_at, date_ms = None if command.ttl_ms is None else store.time_ms + command.ttl_ms, None
         category = (WITHOUT_EXPIRY if expires_at is None else WITH_EXPIRY).get(category, category)
-    tags = line.tags if command.tags is None else tuple(command.tags)
-    written = Written(command.key, command.value or line.value, tags, expires_at, date_ms, category, category == LOCK)
+    value, tags = command.value or line.value, line.tags if command.tags is None else tuple(command.tags)
+    if category == LOCK:
+        category = lock_category(value, context.version)
+    written = Written(command.key, value, tags, expires_at, date_ms, category, category == LOCK)
     if refusal := eviction.refusal(store, context, (command.key,), (written,)):
         return refusal
     invalidate_key_tags(store, context, [command.key])

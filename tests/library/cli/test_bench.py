@@ -140,7 +140,7 @@ def test_an_insufficient_token_ends_the_run_at_once(port, token, said):
 
 def fill(port: int, count: int, value: str = "v") -> list[str]:
     keys = [f"user:{number:02}" for number in range(count)]
-    admin(port, "/cache/mput", {"items": [{"key": key, "val": value, "ttl": 3600} for key in keys]})
+    admin(port, "/cache/mput", {"items": [{"key": key, "val": value, "evictable": True} for key in keys]})
     return keys
 
 

@@ -193,9 +193,9 @@ SESSIONS = {
         queue purge K --yes         -> 1
         queue stats K               -> (?s).*oldest age s +-\n.*
     """,
-    "a value with a TTL is a copy, unless an option says otherwise": r"""
-        cache put K 1 --ttl 60      -> \d+
-        cache line K --json         -> (?s).*"evictable": true.*
+    "a value is a copy only if an option says so": r"""
+        cache put K 1 --ttl 60 --tag t -> \d+
+        cache line K --json         -> (?s).*"evictable": false.*
         cache put K 1 --ttl 60 --no-evictable -> \d+
         cache line K --json         -> (?s).*"evictable": false.*
         cache put K 1 --evictable   -> \d+

@@ -62,6 +62,15 @@ def test_only_an_old_eviction_policy_that_nobody_has_chosen_is_reported(policy, 
     assert ["`mufakat cache eviction copies-lru`" in each.advice for each in found] == [True] * count
 
 
+@pytest.mark.parametrize("legacy_lines", [0, 7])
+def test_keys_that_an_upgraded_cache_may_still_evict_are_reported(legacy_lines):
+    answer = {"policy": "copies-lru", "chosen": False, "legacy_lines": legacy_lines}
+
+    found = findings_of({}, {}, [], [], [], eviction={"a": answer, "b": AWAY})
+
+    assert ["`mufakat cache eviction copies-lru`" in each.advice for each in found] == [True] * bool(legacy_lines)
+
+
 def test_unusable_token_file_is_reported():
     found = findings(b=status(token_file_problem="/tokens is missing"))
 

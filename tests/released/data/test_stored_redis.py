@@ -67,7 +67,7 @@ def test_pinned_keys_are_still_not_evicted(world: World) -> None:
     assert asked(world, "/admin/limits", {"group": "cache", "limits": {"lines_max": 60}})["ok"]
 
     for each in range(60):
-        assert asked(world, "/cache/put", {"key": f"copy{each}", "val": 1, "ttl": 60})["ok"]
+        assert asked(world, "/cache/put", {"key": f"copy{each}", "val": 1, "evictable": True})["ok"]
     assert redis_replies(world, ["EXISTS string code lock jobs:id hash", "EXISTS copy0"]) == [5, 0]
 
     assert asked(world, "/cache/set_eviction", {"policy": "volatile-first"})["ok"]

@@ -40,7 +40,7 @@ def collection(kind, *values):
     return ConditionalWrite((), (change,), "node1", edits=(("k", kind, None, splices),), wall_ms=1)
 
 
-@pytest.mark.parametrize("category", categories.CATEGORIES)
+@pytest.mark.parametrize("category", range(categories.LEGACY))
 def test_an_edit_of_the_value_changes_nothing_else(category):
     log, before = written(category)
     twin, command = log.restored(), EditLine("k", before.version, "node1", b"2")
@@ -53,7 +53,7 @@ def test_an_edit_of_the_value_changes_nothing_else(category):
 
 
 @pytest.mark.parametrize("ttl_ms", [None, 9_000])
-@pytest.mark.parametrize("category", categories.CATEGORIES)
+@pytest.mark.parametrize("category", range(categories.LEGACY))
 def test_an_edit_of_the_expiry_keeps_the_value_and_its_protection(category, ttl_ms):
     log, before = written(category)
 
@@ -88,14 +88,6 @@ async def test_an_edit_needs_the_version_that_was_shown(cluster, monkeypatch, is
     assert (kept["val"], kept["tags"], kept["evictable"], kept["editable"]) == (None, ["t"], False, True)
     assert 59 < kept["expires_in_s"] <= 60
     assert (cleared["tags"], cleared["expires_in_s"], "val" in cleared) == ([], None, False)
-
-
-async def test_an_older_log_version_refuses_an_edit(cluster):
-    first = await cluster.post("/cache/put", {"key": "k", "val": 1})
-
-    await cluster.post("/cache/edit", {"key": "k", "if_version": first["version"], "val": 2}, status=503)
-
-    assert (await cluster.post("/cache/get", {"key": "k"}))["val"] == 1
 
 
 @pytest.mark.parametrize("kind", [layouts.BITMAP, layouts.LIST])

@@ -64,7 +64,7 @@ def test_a_hot_key_outlasts_large_values_that_nobody_reads(size, pause_s):
         call(world, "/cache/mput", items=[{"key": f"small{number}", "val": 1, "ttl": 600} for number in range(200)])
         call(world, "/cache/put", key="hot", val=1, ttl=600)
         for number in range(10_000_000 // size):
-            call(world, "/cache/put", key=f"large{number}", val="x" * size, ttl=600)
+            call(world, "/cache/put", key=f"large{number}", val="x" * size, evictable=True)
             world.sleep(pause_s)
 
             assert call(world, "/cache/get", key="hot")["hit"], number

@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
+from mufakat_server.services.base.replicated import envelope
 from mufakat_server.services.cache import operations, writing
 from tests.simulation.harness.forked import forked
 from tests.simulation.harness.run import run_seed
@@ -35,6 +36,7 @@ async def test_a_key_passes_through_all_four_states(cluster, value):
 @VALUES
 async def test_a_field_of_a_later_log_version_is_rejected_before_the_first_entry(cluster, value, monkeypatch):
     monkeypatch.setitem(operations.Put.FIELDS_SINCE, "keep_copy", cluster.replica().machine.version + 1)
+    monkeypatch.setattr(envelope, "newest", envelope.newest.__wrapped__)
     index = cluster.log.index
 
     refused = await cluster.post("/cache/put", {"key": "k", "val": value, "keep_copy": False}, status=503)

@@ -81,9 +81,11 @@ async def schedule(client: Client, protocol: str, size: int = 0) -> None:
 async def put_copy(client: Client, protocol: str, size: int = 0) -> str:
     """Writes a value that the cache may evict, and returns its key."""
     key, value = client.name(), client.name(size)
-    fields = client.random.choice(({"ttl": LONG_S}, {"tags": ["pages"]}, {"evictable": True}, None))
+    fields = client.random.choice(({"ttl": LONG_S}, {"tags": ["pages"]}, {}, None))
     if fields is None:
         fields = {"lease": (await client.ask(protocol, "cache.get", key=key, lease_ttl=10)).get("lease")}
+    else:
+        fields["evictable"] = True
     if (await client.ask(protocol, "cache.put", key=key, val=value, **fields))["ok"]:
         client.values[key] = value
         client.copies.add(key)
@@ -101,8 +103,8 @@ async def put(client: Client, protocol: str, size: int = 0) -> None:
     item = {"key": key, "val": value}
     ways = [
         ("cache.put", item),
-        ("cache.put", item | {"ttl": LONG_S, "evictable": False}),
-        ("cache.mput", {"items": [item]}),
+        ("cache.put", item | {"ttl": LONG_S}),
+        ("cache.mput", {"items": [item | {"tags": ["carts"]}]}),
         ("cache.commit", {"items": [item | {"ttl": LONG_S}], "if_versions": {client.name(): 0}}),
     ]
     if not is_replacing:

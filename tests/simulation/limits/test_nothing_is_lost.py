@@ -150,11 +150,14 @@ def test_cluster_at_a_limit_keeps_all_that_it_has_acknowledged(limit, seed):
 
 
 @pytest.mark.parametrize(
-    ("limit", "rule", "lost"),
-    [("cache bytes_max", "COPIES_SINCE", "value"), ("queue dead_bytes_max", "DEAD_KEPT_SINCE", "message")],
+    ("limit", "rules", "lost"),
+    [
+        ("cache bytes_max", ("COPIES_SINCE", "DECLARED_COPIES_SINCE"), "value"),
+        ("queue dead_bytes_max", ("DEAD_KEPT_SINCE",), "message"),
+    ],
 )
-def test_the_defaults_of_log_version_18_lose_data(limit, rule, lost):
-    assert any(each.startswith(lost) for each in problems(limit, 0, **{rule: KNOWN + 1}))
+def test_the_defaults_of_log_version_18_lose_data(limit, rules, lost):
+    assert any(each.startswith(lost) for each in problems(limit, 0, **dict.fromkeys(rules, KNOWN + 1)))
 
 
 def test_each_named_limit_of_the_manual_has_a_row():

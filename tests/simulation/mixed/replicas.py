@@ -10,7 +10,7 @@ from unittest.mock import patch
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import unpack_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
-from mufakat_server.services.base.replicated.versions import COPIES_SINCE, KNOWN
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.databases import key_in
 from mufakat_server.services.cache.replicated import line_changes
 from mufakat_server.services.cache.replicated.collection import Collection
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 LOCK = "lock-"
 
 
-def may_evict(policy: str, *, is_lock: bool, is_collection: bool, expires: bool, is_put: bool) -> bool:
+def may_evict(policy: str, *, is_lock: bool, is_collection: bool, expires: bool, is_copy: bool) -> bool:
     """The table of docs/reference/cache-rules.md, written without the product's categories."""
     allowed = {"noeviction": False, "volatile-first": not is_collection, "volatile-lru": expires, "allkeys-lru": True}
-    allowed["copies-lru"] = is_put
+    allowed["copies-lru"] = is_copy
     return allowed[policy] and not is_lock
 
 
@@ -42,6 +42,8 @@ class Replicas:
         self.evicted: set[bytes] = set()
         #: For the stored value of each expired lock: when the first replica removed it.
         self.expired_us: dict[bytes, int] = {}
+        #: The values that their writers have declared copies, as JSON.
+        self.copies: set[bytes] = set()
         #: The log indexes of the entries that may have written a copy. No Redis client's write is among them.
         self._puts: set[int] = set()
         #: Log index -> the first node that applied it, and its changes of lines.
@@ -57,7 +59,7 @@ class Replicas:
 
         def compared(apply: Callable[..., Any]) -> Callable[..., Any]:
             def compared_apply(machine: ReplicatedMachine, context: ApplyContext, *command: bytes) -> Any:
-                if command and machine.version >= COPIES_SINCE and unpack_command(command[0])[0] in ("put", "mput"):
+                if command and unpack_command(command[0])[0] in ("put", "mput"):
                     self._puts.add(context.index)
                 result = apply(machine, context, *command)
                 self._on_applied(machine, context)
@@ -98,8 +100,8 @@ class Replicas:
         count(f"mixed: eviction by {policy}")
         count(f"mixed: eviction at the {'newest' if context.version == KNOWN else 'previous'} version")
         is_collection = isinstance(value, Collection)
-        expires, is_put = line.expires_at is not None, line.version in self._puts
-        if not may_evict(policy, is_lock=is_lock, is_collection=is_collection, expires=expires, is_put=is_put):
+        expires, is_copy = line.expires_at is not None, line.version in self._puts and value in self.copies
+        if not may_evict(policy, is_lock=is_lock, is_collection=is_collection, expires=expires, is_copy=is_copy):
             self._run.fail(f"the policy {policy} evicted {line.key!r} at entry {context.index}")
         if isinstance(value, Collection):
             count(f"mixed: collection evicted by {policy}")

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from mufakat_server.common.json import encode
 from mufakat_server.services.cache.replicated.tables.key_tags import WRITES, key_tag
 from tests.services.protocols.redis.tools import Refused
 from tests.simulation.clients.client import NotDone, Unknown
@@ -24,7 +25,9 @@ if TYPE_CHECKING:
 
 VIEWS, USERS, MOVED = ("view-0", "view-1", "view-2"), ("user-0", "user-1"), ("moved-0",)
 KEYS, TAGS = (*VIEWS, *USERS, *MOVED), ("tag-0", "tag-1")
-TTLS_S = (None, None, 0.3, 60.0)
+#: A view with this TTL is no copy, unless it is written under a fill lease.
+KEPT_TTL_S = 60.0
+TTLS_S = (None, None, 0.3, KEPT_TTL_S)
 #: Longest computation of a value, and the duration of its fill lease.
 COMPUTE_S, LEASE_S = 0.15, 2.0
 NO_SOURCE = "ERR no such key"
@@ -51,7 +54,7 @@ class ValueUser(MixedClient):
 
     def __init__(self, workload: Workload, name: str) -> None:
         super().__init__(workload, name)
-        self._record = workload.values
+        self._record, self._copies = workload.values, workload.replicas.copies
 
     async def read_all(self) -> bool:
         """Reads all keys at all nodes. Returns False if it must be repeated."""
@@ -183,6 +186,10 @@ class ValueUser(MixedClient):
         body: dict[str, Any] = {"key": key, "val": text, "tags": value.tags, "ttl": self.random.choice(TTLS_S)}
         if lease is not None:
             body["lease"] = lease
+        elif body["ttl"] != KEPT_TTL_S:
+            body["evictable"] = True
+        if "lease" in body or "evictable" in body:
+            self._copies.add(encode(text))
         try:
             value.is_rejected = not (await self.ask("/cache/put", body))["ok"]
         except NotDone:

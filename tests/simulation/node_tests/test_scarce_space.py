@@ -119,7 +119,7 @@ def test_one_full_node_stops_sends_until_the_backlog_shrinks_although_its_memory
 
 def test_full_cache_evicts_and_a_backlog_does_not_displace_it():
     with cluster("cache", "queue") as world:
-        copy = {"val": "x" * 5_000, "ttl": 3600}
+        copy = {"val": "x" * 5_000, "evictable": True}
         call(world, "/cache/mput", items=[{"key": f"old{number}", **copy} for number in range(100)])
         fill_memory(world, world.nodes.values())
 

@@ -105,7 +105,8 @@ class Client:
 
     async def pages(self) -> tuple[int, str]:
         self._tags.append(tag := f"t{next(self._numbers)}")
-        items = [{"key": f"{tag}:{number}", "val": text(tag, 6_000), "tags": [tag]} for number in range(50)]
+        page = {"val": text(tag, 6_000), "tags": [tag], "evictable": True}
+        items = [{"key": f"{tag}:{number}", **page} for number in range(50)]
         return 300_000, (await self._send("cache", "/cache/mput", {"items": items})).get("reason", "")
 
     async def lists(self) -> tuple[int, str]:

@@ -25,16 +25,14 @@ class _BlockingCache(caches.Cache):
     """A cache whose requests block, so that `finished` can run its simple methods."""
 
     def __init__(self, cache: caches.Cache, calls: BlockingCalls) -> None:
-        super().__init__(cache._client, cache._prefix)
+        super().__init__(cache._client, cache._prefix, evictable=cache._evictable)
         self._calls = calls
 
     async def _batches(self, items: Iterable[Any]) -> list[list[msgspec.Raw]]:
         return [*batches(items)]
 
-    async def _ask(
-        self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None
-    ) -> dict[str, Any]:
-        return self._calls.ask(operation, body, changes=changes, key=key)
+    async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
+        return self._calls.ask(operation, body, changes=changes)
 
 
 class Cache:

@@ -89,6 +89,10 @@ class ChunkedDict[Value]:
             del self._chunks[0], self._starts[1]
         return next(iter(self._chunks[0].values()))
 
+    def last(self) -> Value:
+        """Returns the newest value. The collection must not be empty."""
+        return next(reversed(next(filter(None, reversed(self._chunks))).values()))
+
     def newest_chunks(self) -> Iterator[tuple[int, dict[str, Value]]]:
         """Iterates over the chunks with their lowest log indexes, newest first. The caller must not change them."""
         return zip(reversed(self._starts), reversed(self._chunks), strict=True)

@@ -14,7 +14,7 @@ from mufakat_server.common.structures.large_dict import PART_MASK, TextDict
 from ...layouts import TIMED_HASH
 from ..admission import Usage
 from ..collection import Collection
-from ..eviction_policies import CATEGORIES, PINNED_CATEGORIES, Policy
+from ..eviction_policies import CATEGORIES, LEGACY, PINNED_CATEGORIES, PLAIN_STRING_CATEGORIES, Policy
 from ..line import Line
 from .chunked_dict import ChunkedDict
 from .expiry_counts import ExpiringLines
@@ -32,7 +32,18 @@ SHIELDING_DIVISOR = 32
 class RecentLines:
     """All lines. A line is used when a log entry writes or reads it."""
 
-    __slots__ = ("_newest", "_orders", "bytes", "expiring", "field_deadlines", "length", "parts", "pinned", "usage")
+    __slots__ = (
+        "_newest",
+        "_orders",
+        "bytes",
+        "expiring",
+        "field_deadlines",
+        "legacy_below",
+        "length",
+        "parts",
+        "pinned",
+        "usage",
+    )
 
     def __init__(self) -> None:
         #: The lines that are not pinned, split by key hash into many small dicts (see `TextDict`).
@@ -47,14 +58,36 @@ class RecentLines:
         self.length = 0
         #: What all lines count against the limit `bytes_max`.
         self.bytes = 0
+        #: A plain string with a lower version is a legacy line (`eviction_policies`).
+        self.legacy_below = 0
 
     def __getitem__(self, key: str) -> Line:
         return self.parts[hash(key) & PART_MASK].get(key) or self.pinned[key]
 
+    def category_of(self, line: Line) -> int:
+        """Returns the category in which a stored line is counted and evicted."""
+        is_legacy = line.version < self.legacy_below and line.category in PLAIN_STRING_CATEGORIES
+        return LEGACY + line.category if is_legacy else line.category
+
+    def move_to_legacy(self) -> None:
+        """Makes all plain strings legacy lines. It moves whole orders, so its work does not grow with the lines."""
+        orders, newest = self._orders, self._newest
+        for category in PLAIN_STRING_CATEGORIES:
+            if orders[category].length:
+                # No version in an order is above its last use, and every later write has a higher one.
+                self.legacy_below = max(self.legacy_below, orders[category].last().touched + 1)
+            legacy = LEGACY + category
+            orders[legacy], orders[category] = orders[category], orders[legacy]
+            newest[legacy], newest[category] = newest[category], newest[legacy]
+        self.usage.move_to_legacy()
+
     def put(self, line: Line, before: Line | None) -> None:
         """Adds `line` as the most recently used line, replacing `before`."""
         key, category = line.key, line.category
-        if before is not None and before.category == category and before.tags == line.tags:
+        category_before = None if before is None else before.category
+        if before is not None and before.version < self.legacy_below:
+            category, category_before = self.category_of(line), self.category_of(before)
+        if before is not None and category_before == category and before.tags == line.tags:
             self._orders[category].renew(before.touched, line.touched, key, line)
             if growth := len(line.value) - len(before.value):
                 self.usage.bytes[category] += growth
@@ -69,7 +102,7 @@ class RecentLines:
             if before is not None:
                 self.remove(before)
             self._orders[category].add(line.touched, key, line)
-            self.bytes += self.usage.add(line)
+            self.bytes += self.usage.add(line, 1, category)
             self.length += 1
         if line.expires_at is not None:
             self.expiring.add(line, line.expires_at, 1)
@@ -83,7 +116,7 @@ class RecentLines:
         by_part: list[list[Line]] = [[] for _ in self.parts]
         for lines in batches:
             restored += lines
-            category = lines[0].category
+            category = self.category_of(lines[0])
             if category in PINNED_CATEGORIES:
                 for line in lines:
                     self.put(line, None)
@@ -91,7 +124,7 @@ class RecentLines:
             for line in lines:
                 by_part[hash(line.key) & PART_MASK].append(line)
             self._orders[category].add_all([line.touched for line in lines], [line.key for line in lines], lines)
-            self.bytes += self.usage.add_all(lines)
+            self.bytes += self.usage.add_all(lines, category)
             self.length += len(lines)
             self.expiring.add_all(lines)
         # Filling one dict at a time keeps it in the CPU cache.
@@ -102,10 +135,10 @@ class RecentLines:
         return restored
 
     def remove(self, line: Line) -> None:
-        key, category = line.key, line.category
+        key, category = line.key, self.category_of(line) if line.version < self.legacy_below else line.category
         del (self.pinned if category in PINNED_CATEGORIES else self.parts[hash(key) & PART_MASK])[key]
         self._orders[category].discard(line.touched, key)
-        self.bytes += self.usage.add(line, -1)
+        self.bytes += self.usage.add(line, -1, category)
         self.length -= 1
         if line.expires_at is not None:
             self.expiring.add(line, line.expires_at, -1)
@@ -128,7 +161,7 @@ class RecentLines:
         return next(filter(None, [sum([self.usage.lines[each] for each in tier]) for tier in policy.tiers]), 0)
 
     def horizons(self, policy: Policy) -> list[int]:
-        """Returns a log index for each category. The lines that were used after it are far from their eviction."""
+        """Returns a log index for each `Line.category`. The lines that were used after it are far from eviction."""
         horizons = [0] * len(CATEGORIES)
         for tier in policy.tiers:
             if used := [category for category in tier if self._orders[category].length]:
@@ -141,6 +174,9 @@ class RecentLines:
                     horizons[category] = horizon
                 if SHIELDING_DIVISOR * length >= self.length and SHIELDING_DIVISOR * size >= self.bytes:
                     break
+        for category in PLAIN_STRING_CATEGORIES:
+            if self._orders[LEGACY + category].length:
+                horizons[category] = horizons[LEGACY + category]
         return horizons
 
     def next_to_evict(self, policy: Policy, spared_from: int) -> Line:

@@ -39,7 +39,10 @@ _PIECE = re.compile(
 
 
 class _Lock(msgspec.Struct, forbid_unknown_fields=True):
-    """The value of a lock. After `_read`, `holders` maps each token to its remaining milliseconds."""
+    """The value of a lock. After `_read`, `holders` maps each token to its remaining milliseconds.
+
+    The cache recognizes a lock with many holders by its first field (`eviction_policies.SHARED_LOCK_PREFIX`).
+    """
 
     is_exclusive: bool = False
     holders: dict[str, int] = msgspec.field(default_factory=dict)

@@ -132,9 +132,7 @@ class Unapplied:
     def _changes_only_by_writes(self, name: str) -> bool:
         """Any entry may evict or expire a line before its version checks, including the entry of the batch itself."""
         line = self._store.row(name)
-        return line is None or (
-            not line.tags and line.expires_at is None and self._store.policy.protects[line.category]
-        )
+        return line is None or (not line.tags and line.expires_at is None and self._store.is_protected(line))
 
     def _written_names(self) -> set[str] | None:
         """Returns the keys that the unapplied entries of all protocols write, or None if they are unknown."""

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.services.base.replicated.limits import SetLimits
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.helpers import eventually
@@ -67,19 +68,19 @@ async def test_unknown_policy_leaves_the_default_whose_name_symfony_accepts(clie
 )
 async def test_default_policy_keeps_a_copy_once_a_redis_client_has_written_it(redis, client, command, kept):
     redis.cluster.log.apply(SetLimits((("lines_max", 8),)))
-    await redis.cluster.post("/cache/put", {"key": "k", "val": 1, "ttl": 60, "tags": ["tag"]})
+    await redis.cluster.post("/cache/put", {"key": "k", "val": 1, "ttl": 60, "tags": ["tag"], "evictable": True})
     for words in command.split("; "):
         await client(*words.split())
 
     for number in range(8):
-        await redis.cluster.post("/cache/put", {"key": f"page:{number}", "val": 1, "ttl": 60})
+        await redis.cluster.post("/cache/put", {"key": f"page:{number}", "val": 1, "evictable": True})
 
     assert await client("KEYS", "k*") == kept.encode().split()
 
 
 async def test_default_policy_evicts_copies_for_redis_clients_and_then_rejects_their_writes(redis, client):
     redis.cluster.log.apply(SetLimits((("lines_max", 16),)))
-    items = [{"key": f"copy:{number}", "val": 1, "ttl": 60} for number in range(16)]
+    items = [{"key": f"copy:{number}", "val": 1, "evictable": True} for number in range(16)]
     await redis.cluster.post("/cache/mput", {"items": items})
 
     replies = [await client("SETEX", f"session:{number}", 60, 1) for number in range(16)]
@@ -147,6 +148,40 @@ async def test_volatile_first_evicts_data_that_is_cached_with_setnx_and_expire(r
         assert await client("EXPIRE", key, 3600) == 1
 
     assert [await client("RPUSH", "jobs", job) for job in "ab"] == [1, 2]
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru", "volatile-first"])
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "SET # $ NX EX 3600",
+        "SET # 1 NX EX 3600; APPEND # $",
+        "SET # 1 NX EX 3600; SET # $ KEEPTTL",
+        "MULTI; SET # 1 NX EX 3600; SET # $ EX 3600; EXEC",
+    ],
+)
+async def test_pages_that_are_written_like_locks_do_not_fill_the_cache(redis, client, policy, commands):
+    redis.cluster.log.apply(RaiseVersion(KNOWN))
+    await configure(redis, client, policy, lines_max=8)
+    await client("SET", "lock", "x" * 1000, "NX", "EX", 3600)
+
+    for number in range(12):
+        for words in commands.replace("#", f"page:{number}").replace("$", "x" * 2000).split("; "):
+            assert not isinstance(await client(*words.split()), Refused)
+
+    assert [await client("EXISTS", key) for key in ("lock", "page:0", "page:11")] == [1, 0, 1]
+
+
+async def test_lock_that_is_edited_into_a_page_is_no_lock(redis, client):
+    redis.cluster.log.apply(RaiseVersion(KNOWN))
+    await configure(redis, client, "allkeys-lru", lines_max=8)
+    await client("SET", "k", "token", "NX", "EX", 3600)
+    version = (await redis.cluster.get("/cache/line?key=k"))["version"]
+
+    await redis.cluster.post("/cache/edit", {"key": "k", "if_version": version, "val": "x" * 2000})
+
+    await write_pages(client)
+    assert await client("EXISTS", "k") == 0
 
 
 async def test_rate_counter_and_page_from_setnx_are_no_locks(redis, client):

@@ -5,7 +5,9 @@ The node recognizes Symfony's scripts by their digests and emulates them.
 
 from redis.lock import Lock
 
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache.replicated.commands import Put
+from mufakat_server.services.cache.replicated.eviction_policies import LOCK, LOCK_BYTES_MAX
 from mufakat_server.services.protocols.redis.scripts.symfony import plain_digest_of
 from tests.services.protocols.redis.tools import Refused
 
@@ -40,6 +42,16 @@ async def test_locks_are_never_evicted(redis, client):
 
     assert sorted(redis.cluster.machine.store.pinned) == ["laravel", "pexpire", "redis-py", "set", "symfony"]
     assert await client("DEL", "pexpire") == 1
+
+
+async def test_shared_lock_with_many_readers_stays_a_lock(redis, client):
+    redis.cluster.log.apply(RaiseVersion(KNOWN))
+
+    for reader in range(30):
+        assert await client("EVALSHA", TO_READ, 1, "lock", 0, f"{reader:044}", 1000) == 1
+
+    line = redis.cluster.machine.store.line("lock")
+    assert (len(line.value) > LOCK_BYTES_MAX, line.category) == (True, LOCK)
 
 
 async def test_each_reader_holds_a_shared_lock_until_its_own_ttl_expires(redis, client):

@@ -4,15 +4,14 @@ Every write has the condition that the key still has the last known version. So 
 and a delayed write cannot replace a newer value. All values have one size, so only a key's first write needs room.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from math import inf
 
 from msgspec import Struct
 
-from mufakat import Refused, VersionMismatch
-from mufakat._caching.evictable import is_unknown_to_node
+from mufakat import VersionMismatch
 from mufakat._clock import now_s
 
 from ...errors import CommandFailed
@@ -65,8 +64,6 @@ class CacheWorkload(Workload):
         self._keys = [ClientKey(f"{plan.prefix}{each}", self._sender_of(each)) for each in range(plan.clients)]
         self._numbers = count()
         self._room_checked_s = -inf
-        #: The values must not use the share of protected keys. Empty once a node of 0.4.0 has rejected the field.
-        self._as_copy = {"evictable": True}
         #: Set if a key has vanished from a cache that is too full. The key must not be created again.
         self._no_room: CommandFailed | None = None
 
@@ -106,24 +103,16 @@ class CacheWorkload(Workload):
 
     async def _put(self, key: ClientKey) -> None:
         value, sent_s = self._plan.payload(next(self._numbers)), now_s()
-        body = {"key": key.name, "val": value, "ttl": TTL_SECONDS, "if_version": key.version}
+        # As copies, the values do not use the share of protected keys.
+        body = {"key": key.name, "val": value, "ttl": TTL_SECONDS, "if_version": key.version, "evictable": True}
         try:
             with key.write.during_write():
-                response = await self._send_put(key.sender, body)
+                response = await key.sender.ask("cache.put", body, Written)
         except VersionMismatch as mismatch:
             await self._observe(key, mismatch.version)
             raise OperationFailed("cache.put: The key had another version, as after an unknown outcome.") from None
         self.checks.acknowledged += 1
         key.version, key.value, key.sent_s = response.version, value, sent_s
-
-    async def _send_put(self, sender: Sender, body: Mapping[str, object]) -> Written:
-        try:
-            return await sender.ask("cache.put", {**body, **self._as_copy}, Written)
-        except Refused as error:
-            if not is_unknown_to_node(error):
-                raise
-        self._as_copy = {}
-        return await sender.ask("cache.put", body, Written)
 
     async def _get(self, key: ClientKey) -> None:
         response = await key.sender.ask("cache.get", {"key": key.name}, Read)

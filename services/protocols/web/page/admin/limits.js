@@ -65,7 +65,8 @@ function Eviction({ site, scope }) {
     run: (send) => send().then(() => `The eviction policy is now \`${policy}\`.`),
   });
   return html`<div class="title">
-    <p>Eviction policy: <code>${answer.policy}</code>. ${POLICIES[answer.policy]}</p>
+    <p>Eviction policy: <code>${answer.policy}</code>. ${POLICIES[answer.policy]}${answer.legacy_lines
+      ? ` It may also evict the keys from before an upgrade (${answer.legacy_lines}). Choosing this policy protects them.` : ""}</p>
     <${Action} id="eviction-policy" name="Change policy" scope=${scope} form=${{ policy: answer.policy }} plan=${plan} />
   </div>`;
 }

@@ -58,7 +58,7 @@ function reading(key, node) {
 function Facts({ line, at, scope, mayChange }) {
   return html`<dl class="facts">
     <dt>Expires in</dt><dd>${line.expires_in_s === null ? "never" : html`<${Countdown} seconds=${line.expires_in_s} at=${at} />`}</dd>
-    ${line.evictable === undefined ? null : html`<dt>Cached copy</dt><dd>${line.evictable ? "yes, evictable" : "no"}</dd>`}
+    <dt>Cached copy</dt><dd>${line.evictable ? "yes, evictable" : "no"}</dd>
     <dt>Tags</dt><dd>${line.tags.length ? line.tags.map((tag) => html`<div key=${tag}>${
       mayChange ? html`<${Invalidate} scope=${scope} tag=${tag} />` : html`<${Name} of=${tag} />`}</div>`) : "none"}</dd>
   </dl>`;
