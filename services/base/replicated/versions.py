@@ -179,7 +179,7 @@ MARKS_SINCE = 22
 #: Queue: a new move takes only messages in its scope. Before, it also takes newer ones that are ahead of them.
 WALK_SINCE = 22
 
-# Version 23. Queue: `Nack.interrupted`.
+# Version 23. Queue: `Nack.interrupted`, `Unschedule.queue`.
 #: Queue: its own TTL makes a started message a dead letter, and an expired message in flight keeps its `dedup_id`.
 STARTED_KEPT_SINCE = 23
 #: Queue: the `AckThen` of a cancelled message enqueues nothing.
@@ -188,13 +188,13 @@ CANCELLED_THEN_SINCE = 23
 CHOSEN_CONCURRENCY_SINCE = 23
 #: Queue: the raise to this version removes Amazon's default retention from the queues that SQS has created.
 CHOSEN_RETENTION_SINCE = 23
-#: Cache: only its writer declares a value a copy, and a group without a chosen policy protects all other writes.
+#: Queue: a schedule cannot replace a schedule of another queue.
+OWN_SCHEDULES_SINCE = 23
+#: Cache: a group without a chosen policy evicts only copies, and the lines that it could evict before (*legacy
+#: lines*). A string of over 1 KiB is no lock.
 DECLARED_COPIES_SINCE = 23
 #: Lock: a lock remembers its last four periods that name a date.
 DATED_PERIODS_SINCE = 23
-# Queue: `Unschedule.queue`.
-#: Queue: a schedule cannot replace a schedule of another queue.
-OWN_SCHEDULES_SINCE = 23
 
 
 class UnknownCommand(ValueError):
