@@ -21,7 +21,6 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, refused, sentence_of
 from mufakat_server.services.base.api.operation import Operations, get, post
 from mufakat_server.services.base.replicated.replica import Replica
-from mufakat_server.services.base.replicated.versions import REPLACE_SINCE
 
 from .groups import GroupName, GroupQuery, OneGroup, requested_groups, single_group
 
@@ -125,8 +124,6 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
             "membership_refused", "Set MUFAKAT_CLUSTER_SECRET on this node first: nodes authenticate with it."
         )
     groups = requested_groups(call, asked.group)
-    if change.action == REPLACE and any(call.context.nodes[each].machine.version < REPLACE_SINCE for each in groups):
-        raise refused("membership_refused", f"`replace` needs log version {REPLACE_SINCE}. Use `remove`, then `add`.")
     changed: dict[str, bool] = {}
     for group in groups:
         try:

@@ -11,7 +11,6 @@ from mufakat_server.services.base.replicated.replica import Replica
 from . import GROUP, operations
 from .inspection import queries
 from .local.dates import report_dates
-from .local.disk_guard import DiskGuard
 from .local.history import QueueHistory
 from .local.largest_queues import LargestQueues
 from .local.loading import FORGET_MS, PayloadLoader
@@ -42,8 +41,6 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     loader = PayloadLoader(node, context.background)
     node.on_pulse(Chore(loader.forget_removed, FORGET_MS, context.environment.clock_ms).run_if_due)
     largest = LargestQueues(context, node)
-    guard = DiskGuard(context, node)
-    context.space.on_disk_measured = guard.on_measured
     context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
     context.metrics.mufakat_queue_dead_fullness_ratio.watch(lambda: dead_fullness(node.machine))
     metrics = QueueMetrics(context.metrics, node, wait_lists, deliveries)
@@ -61,7 +58,7 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     history = QueueHistory(node)
     context.history.follow(history.take_sample)
     context.services.queue = LocalQueues(
-        node, wait_lists, undelivered, abandoned, deliveries, loader, largest, guard, history
+        node, wait_lists, undelivered, abandoned, deliveries, loader, largest, history
     )
     return ServiceHooks(count_waiting=lambda: wait_lists.waiting)
 

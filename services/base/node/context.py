@@ -61,8 +61,6 @@ class SpaceStatus:
     disk_space: DiskSpace | None = None
     #: A voter that has just reported a short disk, or "". It stops the sends until the leader's entry can arrive.
     short_node: str = ""
-    #: Learns after each measurement whether this node's disk stops the sends. Set by the queue service.
-    on_disk_measured: Callable[[bool], None] | None = None
     #: The data stops growing when less disk space than this is free.
     disk_margin_bytes: int = 0
     #: The memory limit of the process, and the one that the groups' limits need. 0 means no limit, or unknown.

@@ -25,7 +25,6 @@ from mufakat_server.services.base.replicated.versions import (
 
 from ..delivery.views import exception_bytes
 from ..replicated.commands import ReportDisk
-from ..replicated.events import DISK_TOPIC
 from ..replicated.expiry import choose_idle
 from ..replicated.limits import (
     BYTES_DEFAULT,
@@ -290,7 +289,6 @@ def largest_queue(store: QueueStore, limit: str) -> str | None:
 
 
 def report_disk(context: ApplyContext, command: ReportDisk) -> CommandResult:
-    context.events.append((DISK_TOPIC, (command.node, command.is_short, context.time_ms)))
     return {"ok": True}
 
 

@@ -7,7 +7,6 @@ from operator import attrgetter
 from mufakat_server.services.base.node.context import NodeContext
 
 from ..replica import QueueReplica
-from .disk_guard import DiskGuard
 from .history import QueueHistory
 from .largest_queues import LargestQueues
 from .loading import PayloadLoader
@@ -25,7 +24,6 @@ class LocalQueues:
     deliveries: Deliveries
     loader: PayloadLoader
     largest: LargestQueues
-    disk_guard: DiskGuard
     history: QueueHistory
 
 

@@ -67,8 +67,8 @@ class Shortage(CommandResult, total=False):
 
 def may_lack_space(context: NodeContext, node: Replica[QueueMachine]) -> bool:
     """Returns False if `shortage` would find none. It is much cheaper."""
-    limits, guard = node.machine.limits, local_queues(context).disk_guard
-    return bool(context.space.short_node or limits.short_node or guard.reports) or limits.room is not None
+    limits = node.machine.limits
+    return bool(context.space.short_node or limits.short_node) or limits.room is not None
 
 
 def shortage(
@@ -80,8 +80,7 @@ def shortage(
     """Returns the rejection of new data in `queues`, or None if the nodes have space for it."""
     # A report arrives before the leader's log entry, which may wait behind sends that fill the disk. The entry also
     # reaches a node that gets no reports from the short one.
-    known = context.space.short_node or node.machine.limits.short_node
-    if short := known or local_queues(context).disk_guard.short_node():
+    if short := context.space.short_node or node.machine.limits.short_node:
         return Shortage(
             reason="quota",
             detail=f"The disk of {short} is nearly full, so {effect}. Consume or purge messages, or free "

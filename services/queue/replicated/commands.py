@@ -94,12 +94,12 @@ class ReachDate(Command[CommandResult], frozen=True):
 
 
 class ReportDisk(Command[CommandResult], frozen=True):
-    """Tells all nodes whether a node is short of disk space (`local.disk_guard`). It changes no replicated state."""
+    """Has no effect. A node uses it to wait for the earlier entries, before it rejects a send for lack of space."""
 
     OP = "report_disk"
     DESCRIPTION = Description("queue.report_disk", "node", public)
     SINCE = 14
-    #: Empty if the proposer only wants to wait for the earlier entries.
+    #: Unused. Only stored entries before log version 20 name a node, and say whether its disk is short.
     node: str
     is_short: bool
 

@@ -10,10 +10,6 @@ from .results import DeliveryResult
 #: This event makes the leader look up the earliest date again. It is emitted when dates are added or reached.
 DATES_TOPIC = Topic[None]("queue.dates")
 
-#: The two fields of a `ReportDisk`, and the cluster time of its entry.
-DiskEvent = tuple[str, bool, int]
-DISK_TOPIC = Topic[DiskEvent]("queue.disk")
-
 #: A dequeue and the messages that it got. It is emitted for a limited queue, and for a set that delivered
 #: nothing or a message of a limited queue.
 DEQUEUED_TOPIC = Topic[tuple[Dequeue | DequeueFromSet, Sequence[DeliveryResult]]]("queue.dequeued")

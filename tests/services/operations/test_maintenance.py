@@ -153,16 +153,14 @@ async def test_a_partly_applied_membership_change_returns_outcome_unknown(tmp_pa
             assert Membership.change.call_count == 2
 
 
-async def test_replace_needs_its_log_version_and_excludes_the_other_changes(tmp_path, monkeypatch):
+async def test_replace_needs_a_member_and_excludes_the_other_changes(tmp_path):
     member = {"id": "node9"}
     async with ready_node(tmp_path, groups="lock") as client:
         both = await client.post("/admin/members", json={"remove": member, "replace": member})
         stranger = await (await client.post("/admin/members", json={"replace": member})).json()
-        monkeypatch.setattr("mufakat_server.services.operations.members.REPLACE_SINCE", KNOWN + 1)
-        too_early = await (await client.post("/admin/members", json={"replace": member})).json()
 
-    assert (both.status, stranger["reason"], too_early["reason"]) == (400, "membership_refused", "membership_refused")
-    assert "not a member" in stranger["detail"] and "Use `remove`, then `add`" in too_early["detail"]
+    assert (both.status, stranger["reason"]) == (400, "membership_refused")
+    assert "not a member" in stranger["detail"]
 
 
 # The backup over the stream, and the record of the last backup

@@ -1,11 +1,10 @@
-"""Tests how `mufakat repair` changes the members of a group, at log versions with and without `replace`."""
+"""Tests how `mufakat repair` changes the members of a group."""
 
 from unittest.mock import Mock
 
 import pytest
 
 from mufakat_cli.reports import GroupReport
-from mufakat_server.services.base.replicated.versions import REPLACE_SINCE
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.recovery.repair import _replace_groups
 from mufakat_server.services.tools.launcher.resolver import Reached
@@ -22,28 +21,17 @@ def helper(**groups: GroupReport) -> Reached:
     return Reached(Mock(), Mock(groups=groups, addresses={"n3": "n3:8000"}))
 
 
-@pytest.mark.parametrize(
-    ("version", "requests"),
-    [
-        (REPLACE_SINCE, [{"replace": MEMBER}]),
-        (REPLACE_SINCE - 1, [{"remove": MEMBER}, {"add": {**MEMBER, "address": "n3:8000"}}]),
-    ],
-)
-def test_disk_is_replaced_in_one_request_if_all_members_support_that(version, requests):
-    healthy = helper(lock=GroupReport(voters=("n1", "n2"), learners=("n3",), version=version))
+def test_disk_is_replaced_in_one_request():
+    healthy = helper(lock=GroupReport(voters=("n1", "n2"), learners=("n3",)))
 
     _replace_groups(damaged("lock"), lambda group: healthy)
 
-    assert [call.args[1] for call in healthy.client.ask.call_args_list] == requests
+    assert [call.args[1] for call in healthy.client.ask.call_args_list] == [{"replace": MEMBER}]
 
 
-@pytest.mark.parametrize("version", [REPLACE_SINCE - 1, REPLACE_SINCE])
-def test_nothing_changes_if_the_node_was_removed_from_one_of_its_damaged_groups(version):
+def test_nothing_changes_if_the_node_was_removed_from_one_of_its_damaged_groups():
     node = damaged("lock", "cache")
-    healthy = helper(
-        lock=GroupReport(voters=("n1", "n2", "n3"), version=version),
-        cache=GroupReport(voters=("n1", "n2"), version=version),
-    )
+    healthy = helper(lock=GroupReport(voters=("n1", "n2", "n3")), cache=GroupReport(voters=("n1", "n2")))
 
     with pytest.raises(ClusterError, match="n3 is no member of cache"):
         _replace_groups(node, lambda group: healthy)

@@ -1,15 +1,13 @@
-"""Tests the members' reports about space on simulated nodes, also across restarts and releases."""
+"""Tests the members' reports about space on simulated nodes, also across restarts."""
 
 from contextlib import contextmanager
 from unittest.mock import Mock
 
 import pytest
 
-from mufakat_server.raft.group.versions import Versions
-from mufakat_server.services.base.node.space import guard, reports
+from mufakat_server.services.base.node.space import guard
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.room import AMPLE, SetRoom
-from mufakat_server.services.base.replicated.versions import KNOWN, REPORTS_SINCE
 from mufakat_server.services.simulation.disk import Volume
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import leader_first, post
@@ -110,46 +108,9 @@ def test_a_short_disk_that_hangs_stops_counting():
         assert push(world, leader)["ok"]
 
 
-@pytest.fixture
-def version_max(monkeypatch):
-    """The log stays at the version in this list, as if one member supported no higher one."""
-    version, known_to_all = [REPORTS_SINCE - 1], Versions._known_to_all
-    monkeypatch.setattr(Versions, "_known_to_all", lambda each: min(known_to_all(each), *version))
-    return version
-
-
-@pytest.mark.parametrize("limit", [None, "memory_room_bytes"], ids=["disk", "memory"])
-def test_members_without_reports_stop_the_sends_until_the_log_version_rises(monkeypatch, version_max, limit):
-    monkeypatch.setattr("mufakat_server.services.base.node.space.guard.ROOM_BYTES_MIN", 20_000)
-    with cluster("queue") as world:
-        leader, short, _ = nodes = leader_first(world, "queue")
-        assert ask(world, leader, "/queue/enq_batch", queue="q", messages=[{"payload": 1}] * 1_000)["ok"]
-        with monkeypatch.context() as old_release:
-            old_release.setattr(reports, "BEACON", b"unknown")
-            world.sleep(reports.VALID_MS / 1000)
-            if limit:
-                short.memory_limit_bytes, short.resident_bytes = 100 * MIB, 70 * MIB
-            else:
-                short.disk.free_bytes = 200 * MIB
-            world.sleep(7)
-            before = [push(world, node) for node in nodes]
-        version_max[0] = KNOWN
-        world.sleep(20)
-        after = [push(world, node) for node in nodes]
-
-        assert {(each["reason"], each.get("limit")) for each in (*before, *after)} == {("quota", limit)}
-        assert leader.context.nodes["queue"].machine.version == KNOWN
-        assert not leader.context.services.queue.disk_guard.reports
-
-
-@pytest.mark.parametrize(("nodes", "version"), [(5, KNOWN), (3, REPORTS_SINCE - 1)], ids=["five", "without reports"])
-def test_followers_at_their_floor_end_a_stall(monkeypatch, version_max, nodes, version):
+def test_followers_at_their_floor_end_a_stall():
     """Each follower has committed all that the leader has, so the others seem to be a majority without it."""
-    version_max[0] = version
-    with cluster("cache", nodes) as world:
-        if version < REPORTS_SINCE:
-            monkeypatch.setattr(reports, "BEACON", b"unknown")
-            world.sleep(reports.VALID_MS / 1000)
+    with cluster("cache", 5) as world:
         leader, *followers = leader_first(world, "cache")
         volumes = [Volume(4_000 * MIB, [node.disk]) for node in followers]
         for number in range(15):

@@ -79,8 +79,6 @@ class SpaceGuard:
                 "the disk is nearly full, so sends are rejected", free=plan.free_bytes, margin=plan.margin_bytes
             )
         self._was_short = is_short
-        if context.space.on_disk_measured is not None:
-            context.space.on_disk_measured(is_short)
         left_bytes = plan.spare_bytes
         if plan.append_bytes < UNLIMITED_BYTES:
             left_bytes = min(left_bytes, plan.append_bytes)

@@ -11,11 +11,9 @@ from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import HostedReplica
 from mufakat_server.services.base.replicated.room import Absent, Room, SetRoom
-from mufakat_server.services.base.replicated.versions import REPORTS_SINCE
 
 from ..context import NodeContext
 from .decision import Decision, DiskState, Member, Report, decide
-from .old_members import OldMembers
 
 BEACON = b"space"
 #: A node repeats an unchanged report at this interval. A report is recent for `VALID_MS`.
@@ -44,7 +42,6 @@ class GroupReports:
         #: The time until which the decision stops the sends at this node, whatever the log says.
         self._unconfirmed_until_ms = 0
         self._is_proposing = False
-        self._old_members = OldMembers(node, VALID_MS)
         node.peers.receive_beacons(BEACON, self._on_beacon)
         node.on_pulse(self._on_pulse)
 
@@ -74,8 +71,6 @@ class GroupReports:
         for name in sorted({*node.configuration.members, node.leader}):
             if name and name != node.id:
                 node.peers.send_beacon(name, BEACON, body)
-        if node.machine.version < REPORTS_SINCE:
-            self._old_members.send(own.room)
         self._decide(own)
 
     def _on_beacon(self, sender: str, body: bytes) -> None:
@@ -90,9 +85,6 @@ class GroupReports:
         is_connected = node.peers.is_connected(name)
         if report is not None and node.now_ms() - received_ms < VALID_MS:
             return Member(report, is_connected)
-        if is_connected and machine.version < REPORTS_SINCE:
-            self._assumed[name] = self._old_members.report_of(name, own)
-            return Member(self._assumed[name])
         for each in machine.limits.absent if machine.has_state and report is None else ():
             if each.node == name:
                 report = Report(disk=DiskState(kept_bytes=each.kept_bytes, left_bytes=each.left_bytes))
@@ -131,8 +123,6 @@ class GroupReports:
         memory = max(memory, min(old.memory_bytes, used - footprint.evictable_bytes))
         disk = max(disk, min(old.disk_bytes, used))
         is_new = _differs(memory, old.memory_bytes, used) or _differs(disk, old.disk_bytes, used)
-        if machine.version < REPORTS_SINCE:
-            return SetRoom(memory, disk) if is_new else None
         absent = [each for each in decision.absent if max(each.kept_bytes, own.disk.kept_bytes) >= KEPT_BYTES_MIN]
         is_new |= decision.short_node != limits.short_node or _steps(absent) != _steps(limits.absent)
         return (

@@ -14,7 +14,6 @@ from functools import partial
 
 from mufakat_cli.cluster_view import ClusterView
 from mufakat_cli.reports import NodeReport
-from mufakat_server.services.base.replicated.versions import REPLACE_SINCE
 from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 
 from ..backends.backend import Backend
@@ -109,14 +108,9 @@ def _replace_groups(damaged: Reached, find_helper: Callable[[str], Reached]) -> 
                 f"Nothing was changed: {node_id} is no member of {group}. If it should be one, run `mufakat member "
                 f"add {node_id} {_address_of(damaged, report)} --group {group}`, and repeat the repair."
             )
-    for group, (client, report) in helpers.items():
-        member = {"id": node_id, "group": group}
+    for group, (client, _) in helpers.items():
         # A group rejects a known member whose data was replaced, so it must forget the old disk.
-        if report.groups[group].version >= REPLACE_SINCE:
-            client.ask("/admin/members", {"replace": member})
-        else:
-            client.ask("/admin/members", {"remove": member})
-            client.ask("/admin/members", {"add": {**member, "address": _address_of(damaged, report)}})
+        client.ask("/admin/members", {"replace": {"id": node_id, "group": group}})
         echo(f"{node_id} was added to {group} again.")
     for group, aside in damaged.client.ask("/admin/repair", {})["put_aside"].items():
         echo(f"The damaged files of {group} are kept in {aside}.")
