@@ -41,7 +41,7 @@ class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     #: The data directory of the replying node. Never sent; the transport takes it from the response's headers.
     incarnation: str = ""
     #: True if the requester's disk is a member of the replying node's group, and that node knows no leader. A header
-    #: carries this, because release 0.4.0 rejects a body with an unknown field.
+    #: carries this, because earlier releases reject a body with an unknown field.
     invites: bool = False
 
     @property

@@ -60,7 +60,7 @@ class AppendEntries(CoreMessage, frozen=True, tag=3):
     #: lease counts from the time when the follower sent the reply with that `number` (`raft.core.leases`).
     lease: tuple[int, int] = (0, 0)
     #: `(index, ())`: the follower may send its clients the responses for all log entries up to `index`. The empty
-    #: list is unused, but a node of release 0.4.0 requires it.
+    #: list is unused, but a node of release 0.5.0 requires it.
     release: tuple[Index, tuple[Index, ...]] = (0, ())
     #: True if the follower must send `Applied` as soon as it applies entries. The leader is waiting to learn of that.
     wants_applied: bool = False

@@ -70,7 +70,7 @@ from .endpoint import Endpoint, PeerTls
 from .identity import CLUSTER_HEADER, RECIPIENT_HEADER, PeerClaims, changing_headers, identity_frame
 from .partition import Partition
 from .peer_version import TOO_OLD_STATUS, PeerVersion
-from .recipient import OtherNode, PeerResponse, confirm_recipient, remote_address
+from .recipient import OtherNode, PeerResponse, remote_address
 from .send_queue import LANE_MAX, SendQueue
 from .stream import BINARY, TEXT, Stream
 from .timeouts import PeerTimeouts
@@ -283,7 +283,6 @@ class PeerLink:
             # The peer is running, so reconnect now.
             self._retry.set()
         self._peer_streams = count
-        self.version.on_incoming_streams(count)
         if lost:
             self._report_lost()
 
@@ -446,13 +445,9 @@ class PeerLink:
             try:
                 url, options = f"{self._endpoint.url}/raft/stream", self._endpoint.options
                 headers = self._current_headers()
-                timeout_s = self._timeouts.scaled_s(POST_TIMEOUT_S)
-                async with asyncio.timeout(timeout_s):
+                async with asyncio.timeout(self._timeouts.scaled_s(POST_TIMEOUT_S)):
                     opened = await self._session.ws_connect(url, headers=headers, compress=0, **options)
                 assert isinstance(opened, outgoing.OpenedWebSocket)
-                # This may open a second connection, which takes as many round trips as the first.
-                async with asyncio.timeout(timeout_s):
-                    await confirm_recipient(self._session, self._endpoint, opened)
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError):
                     if not self._is_of_other_cluster(error.headers or {}) and not refused:

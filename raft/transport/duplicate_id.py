@@ -17,9 +17,9 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from .endpoint import Endpoint, PeerTls
 from .identity import NODE_HEADER, Identity
 from .peers import ASK_TIMEOUT_S, peer_url
-from .recipient import NAMESAKE_PATH
 from .timeouts import CONNECT_TIMEOUT_S
 
+NAMESAKE_PATH = "/raft/namesake"
 #: Identifies a process. It differs between two nodes even if one data directory is a copy of the other.
 BOOT_HEADER = "X-Mufakat-Boot"
 #: Interval between attempts. Most nodes reach themselves at once and stop. A node that cannot reach its own

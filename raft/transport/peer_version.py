@@ -4,8 +4,9 @@ A peer below the floor must never get the entry that raises the log to the floor
 that entry on its disk. So only a report permits entries, and a report is valid only while its connection is open: the
 peer may restart with another release.
 
-Every request has its sender's version, and the listener rejects a version below the floor. Responses of release 0.4.0
-have no version, so such a peer reports only by the stream that it opens to this node.
+Every request has its sender's version, and the listener rejects a version below the floor. A response has it too, so
+the handshake of this node's stream is the report. The responses of releases up to 0.4.0 have no version, and never
+count.
 """
 
 import asyncio
@@ -25,16 +26,14 @@ class PeerVersion:
 
     def __init__(self, floor: int) -> None:
         self._floor = floor
-        #: True if the peer has reported the floor, so that it may get entries and snapshots.
+        #: True while this node's stream to the peer is open, if the handshake's response has reported the floor. Only
+        #: then does the peer get entries and snapshots.
         self.has_reported = False
         #: The peer's version while it is known to be below the floor, otherwise None. Such a peer gets no message.
         self.refused: int | None = None
         #: The version in the last request if that was below the floor, and the timer that forgets it.
         self._rejected: int | None = None
         self._forgetting: asyncio.TimerHandle | None = None
-        self._has_incoming_stream = False
-        #: True while this node's stream to the peer is open, if the handshake's response has reported the floor.
-        self._is_confirmed = False
 
     @property
     def refusal(self) -> str:
@@ -60,25 +59,15 @@ class PeerVersion:
             self._rejected = self._forgetting = None
             self._update()
 
-    def on_incoming_streams(self, count: int) -> None:
-        self._has_incoming_stream = count > 0
-        self._update()
-
     def on_outgoing_stream(self, headers: Mapping[str, str] | None) -> None:
         """Takes the headers of the handshake's response, or None when the stream has ended."""
-        self._is_confirmed = headers is not None and known_in(headers) >= self._floor
+        self.has_reported = headers is not None and self.does_reply_count(headers)
         self._update()
 
     def does_reply_count(self, headers: Mapping[str, str]) -> bool:
         """Returns True if the sender of a response with these headers has reported the floor."""
-        return known_in(headers) >= self._floor or self._has_reported_by_stream
-
-    @property
-    def _has_reported_by_stream(self) -> bool:
-        # After a rejected request, the stream may be that of an earlier process, and only look open.
-        return self._has_incoming_stream and self._rejected is None
+        return known_in(headers) >= self._floor
 
     def _update(self) -> None:
         # The handshake has priority, because it comes from the process that gets the entries.
-        self.has_reported = self._is_confirmed or self._has_reported_by_stream
-        self.refused = None if self._is_confirmed else self._rejected
+        self.refused = None if self.has_reported else self._rejected

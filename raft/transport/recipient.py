@@ -1,22 +1,19 @@
 """Makes sure that a connection leads to the wanted node. Addresses are reused, so an address identifies no node.
 
 A request names its recipient, and another node refuses it with status 421. A response names its sender, and the
-caller checks that name. Either check is enough, which matters because a node of release 0.4.0 has neither.
+caller checks that name. Either check is enough. Neither header is required, because a node must still exchange join
+requests with the releases that it refuses.
 """
 
 import asyncio
 
 import aiohttp
 from aiohttp.connector import Connection
-from yarl import URL
 
-from mufakat_server.common.net.outgoing import AbortingResponse, OpenedWebSocket
+from mufakat_server.common.net.outgoing import AbortingResponse
 
-from .endpoint import Endpoint
 from .identity import NODE_HEADER, RECIPIENT_HEADER
 
-#: The route whose response names the node in every supported release (`raft.transport.duplicate_id`).
-NAMESAKE_PATH = "/raft/namesake"
 _NODE_LENGTH_MAX = 60
 
 
@@ -48,16 +45,3 @@ class PeerResponse(AbortingResponse):
 def remote_address(transport: asyncio.BaseTransport) -> str:
     """Returns the IP address of the other end, or "" if the connection has ended."""
     return str((transport.get_extra_info("peername") or ("",))[0])
-
-
-async def confirm_recipient(session: aiohttp.ClientSession, endpoint: Endpoint, opened: OpenedWebSocket) -> None:
-    """Asks for the node's id if the handshake of a stream has not named it. Raises ClientError, and then aborts."""
-    try:
-        if NODE_HEADER not in opened.headers and (address := remote_address(opened.transport)):
-            url = URL(endpoint.url).with_host(address).with_path(NAMESAKE_PATH)
-            (await session.get(url, **endpoint.options)).close()
-        if opened.transport.is_closing():
-            raise aiohttp.ClientConnectionError("the stream has ended after its handshake")
-    except BaseException:
-        opened.transport.abort()
-        raise

@@ -75,13 +75,11 @@ from .identity import (
 )
 from .peer_version import TOO_OLD_STATUS
 from .peers import REPORTS, Peers
-from .recipient import NAMESAKE_PATH, remote_address
+from .recipient import remote_address
 from .stream import TEXT, Stream
 
 #: Maximum time that a POST waits for the reply of the Raft algorithm, which may need a disk write.
 REPLY_TIMEOUT_S = 1.0
-#: A peer that names no recipient is refused for this long after a stream for another node, so that it backs off.
-MISDIRECTED_S = 1.0
 CONTENT_TYPE = "application/msgpack"
 #: The `reason` of the error response for each status. Peers look only at the status.
 _REASONS = {
@@ -119,15 +117,13 @@ class PeerListener:
         self._authorizations = [f"Bearer {secret}".encode() for secret in secrets]
         #: The `(group, peer, group identity)` mismatches that were already logged.
         self._logged_mismatches: set[tuple[str, NodeId, str]] = set()
-        #: By peer: the `Host` of its last stream that was for another node, and the end of the refusals for it.
-        self._misdirected: dict[NodeId, tuple[str, float]] = {}
         #: Number of rejected requests and messages: wrong secret, malformed data, sender is not a member.
         self.refused = 0
 
     def application(self) -> web.Application:
         app = web.Application(client_max_size=MESSAGE_BYTES_MAX, middlewares=[_refuse_in_json, self._filter])
         app.router.add_get("/raft/stream", self.stream)
-        app.router.add_get(NAMESAKE_PATH, self.check_duplicate_id)
+        app.router.add_get(duplicate_id.NAMESAKE_PATH, self.check_duplicate_id)
         app.router.add_post("/raft/{group}/install_snapshot", self.install_snapshot)
         app.router.add_post("/raft/{group}/payloads", self.serve_payloads)
         app.router.add_post("/raft/{group}/members", self.change_members)
@@ -223,16 +219,13 @@ class PeerListener:
         peer, claims = self._supported_sender(request)
         if not any([self._may_stream(node, peer, claims) for node in self._nodes.values()]):
             raise self._refusal(peer)
-        host, until_s = self._misdirected.get(peer, ("", 0.0))
-        if host == request.host and asyncio.get_running_loop().time() < until_s:
-            raise self._misdirection()
         opened = web.WebSocketResponse(compress=False)
         opened.headers.update(self._peers.identity.answer_headers())
         await opened.prepare(request)
         transport = request.transport
         assert transport is not None, "the handshake has just succeeded"
         on_partial = partial(self._peers.arrivals.on_stream, peer)
-        stream = Stream(transport, partial(self._on_message, peer, claims, request.host), on_partial=on_partial)
+        stream = Stream(transport, partial(self._on_message, peer, claims), on_partial=on_partial)
         address = request.headers.get(ADDRESS_HEADER, "")
         self._peers.stream_opened(peer, claims, address, source=remote_address(transport))
         try:
@@ -244,7 +237,7 @@ class PeerListener:
             stream.close()
         return opened
 
-    def _on_message(self, peer: NodeId, claims: PeerClaims, host: str, kind: int, data: bytearray) -> bool:
+    def _on_message(self, peer: NodeId, claims: PeerClaims, kind: int, data: bytearray) -> bool:
         """Handles a frame from a peer's stream. Returns False to close the stream."""
         if kind == TEXT:
             claims.update(data.decode("utf-8", "replace"))
@@ -263,7 +256,6 @@ class PeerListener:
         for group, message in messages:
             if message.to != own_id:
                 self.refused += 1
-                self._misdirected[peer] = host, asyncio.get_running_loop().time() + MISDIRECTED_S
                 return False
             if group == REPORTS and type(message) is Beacon:
                 if self._is_foreign(peer, claims):
@@ -373,14 +365,11 @@ class PeerListener:
 
     def _check_recipient(self, recipient: NodeId) -> None:
         if recipient != self._peers.identity.node:
-            raise self._misdirection()
-
-    def _misdirection(self) -> web.HTTPException:
-        self.refused += 1
-        own_id = self._peers.identity.node
-        return web.HTTPMisdirectedRequest(
-            text=f"this is {own_id!r}, not the wanted node", headers={NODE_HEADER: own_id}
-        )
+            self.refused += 1
+            own_id = self._peers.identity.node
+            raise web.HTTPMisdirectedRequest(
+                text=f"this is {own_id!r}, not the wanted node", headers={NODE_HEADER: own_id}
+            )
 
     def _is_of_other_cluster(self, peer: NodeId, claims: PeerClaims) -> bool:
         if not self._cluster.is_other(claims.cluster):

@@ -1,4 +1,4 @@
-"""Runs this code beside real nodes of 0.3.0, which are below the floor (raft/transport/peer_version.py)."""
+"""Runs this code beside real nodes of 0.4.0, which are below the floor (raft/transport/peer_version.py)."""
 
 import pytest
 from click.testing import CliRunner
@@ -12,7 +12,7 @@ from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-RELEASE, OLD_VERSION = "f60284f9", 16
+RELEASE, OLD_VERSION = "eca1a505", 18
 NODES = ("n1", "n2", "n3")
 KILLS = 4
 REFUSAL = f"it supports log version {OLD_VERSION}, and this node needs log version {FLOOR}"
@@ -20,14 +20,14 @@ REFUSAL = f"it supports log version {OLD_VERSION}, and this node needs log versi
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    """The `mufakat` command of 0.3.0."""
+    """The `mufakat` command of 0.4.0."""
     check_out(RELEASE, code := tmp_path_factory.mktemp("release") / "code")
     return command_of(code)
 
 
 @pytest.fixture
 def servers(tmp_path, old):
-    """Three nodes of 0.3.0 that hold the message "first"."""
+    """Three nodes of 0.4.0 that hold the message "first"."""
     with Servers(tmp_path, groups="queue", bootstrap="majority") as made:
         made.start(*NODES, command=old)
         made.wait_ready(*NODES)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import pytest
-from aiohttp import ClientSession, WSMsgType, WSServerHandshakeError, web
+from aiohttp import ClientSession, WSMsgType, web
 
 from mufakat_server.common import lookups as lookups_module
 from mufakat_server.common.lookups import Lookups
@@ -20,7 +20,6 @@ from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, Re
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.messaging.peer_messages import Beacon, SnapshotChunk
 from mufakat_server.raft.transport import client as client_module
-from mufakat_server.raft.transport import routes
 from mufakat_server.raft.transport.codec import encode, encode_chunk
 from mufakat_server.raft.transport.identity import INCARNATIONS_HEADER, NODE_HEADER, RECIPIENT_HEADER, Identity
 from mufakat_server.raft.transport.peers import REPORTS, JoinClient, Peers
@@ -96,23 +95,6 @@ async def network(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Network]:
         yield Network(stack, {OLD: old, NEW: new}, port, names, lookups)
 
 
-def earlier_release(id: str, frames: list[bytes]) -> web.Application:
-    """Behaves like a node of 0.4.0: it accepts every request, and its handshake does not name it."""
-
-    async def stream(request: web.Request) -> web.WebSocketResponse:
-        opened = web.WebSocketResponse()
-        await opened.prepare(request)
-        frames.extend([message.data async for message in opened])
-        return opened
-
-    async def answer(request: web.Request) -> web.Response:
-        return web.Response(status=409 if request.method == "GET" else 200, headers={NODE_HEADER: id})
-
-    app = web.Application()
-    app.add_routes([web.get("/raft/stream", stream), web.route("*", "/{path:.*}", answer)])
-    return app
-
-
 async def assert_reaches(link: client_module.PeerLink, receiver: Receiver, peers: Peers) -> None:
     """Asserts that the stream and the POST requests lead to the node of `peers`."""
     await eventually(lambda: link.connected and peers.has_stream_from("b"))
@@ -156,10 +138,7 @@ async def test_post_without_the_header_is_refused_by_its_message(network, operat
 @pytest.mark.parametrize(
     "message", [("lock", HEARTBEAT), (REPORTS, Beacon("b", "a", b"", b""))], ids=["raft", "report"]
 )
-async def test_stream_without_the_header_ends_at_its_first_message_and_the_sender_must_pause(
-    network, message, monkeypatch
-):
-    monkeypatch.setattr(routes, "MISDIRECTED_S", 600)
+async def test_stream_without_the_header_ends_at_its_first_message(network, message):
     peers = await network.run_node(OLD, "c")
     url = f"http://{OLD}:{network.port}/raft/stream"
     async with ClientSession(headers=headers_of("b", "b1")) as session:
@@ -169,11 +148,6 @@ async def test_stream_without_the_header_ends_at_its_first_message_and_the_sende
 
         assert (await opened.receive(timeout=5)).type is WSMsgType.CLOSE
         assert peers.nodes["lock"].received == []
-        for _ in range(2):
-            with pytest.raises(WSServerHandshakeError, match="421"):
-                await session.ws_connect(url)
-        # The sender's link to this node uses this node's name.
-        await (await session.ws_connect(url, headers={"Host": "c"})).close()
 
 
 @pytest.mark.parametrize(
@@ -195,12 +169,10 @@ async def test_stream_to_an_empty_node_ends_when_that_node_has_joined_another_gr
 # The caller moves on
 
 
-@pytest.mark.parametrize("stranger", ["node", "earlier release", "cluster", "secret", "program", "nothing"])
+@pytest.mark.parametrize("stranger", ["node", "cluster", "secret", "program", "nothing"])
 async def test_link_finds_its_peer_once_the_name_follows(network, stranger):
-    frames: list[bytes] = []
     starts = {
         "node": lambda: network.run_node(OLD, "c"),
-        "earlier release": lambda: network.run(OLD, earlier_release("c", frames)),
         "cluster": lambda: network.run_node(OLD, cluster=ClusterId("theirs")),
         "secret": lambda: network.run_node(OLD, secret="another secret"),
         "program": lambda: network.run(OLD, web.Application()),
@@ -214,21 +186,11 @@ async def test_link_finds_its_peer_once_the_name_follows(network, stranger):
     with pytest.raises(ConnectionError):
         await link.inquire("lock", b"")
     assert not link.connected
-    assert ("the node c responds" in link.refusal) == (stranger in ("node", "earlier release"))
+    assert ("the node c responds" in link.refusal) == (stranger == "node")
 
     network.names.records["a"] = [NEW]
 
     await assert_reaches(link, receiver, peers)
-    assert frames == []
-
-
-async def test_stream_to_the_right_node_of_the_earlier_release_opens(network):
-    await network.run(OLD, earlier_release("a", []))
-
-    link = await network.link()
-
-    await eventually(lambda: link.connected)
-    assert await link.inquire("lock", b"") == b""
 
 
 async def test_link_leaves_a_node_with_the_same_id_and_another_disk_when_the_name_moves(network):

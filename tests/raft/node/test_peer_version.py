@@ -17,8 +17,7 @@ from mufakat_server.raft.transport.peer_version import TOO_OLD_STATUS, PeerVersi
 from tests.helpers import eventually, serving
 from tests.raft.node.peer_stubs import CONFIGURATION, Receiver, headers_of, linked, peers_of, vote
 
-FLOOR = 18
-OLD = FLOOR - 2
+FLOOR, OLD = 22, 18
 ENTRIES = AppendEntries("b", "a", 3, 7, 4, 2, 4, (Entry(5, 3, 90, EntryKind.COMMAND, b"x"),))
 VOTE = RequestVote("b", "a", 4, 1, 9, 3)
 
@@ -110,18 +109,17 @@ async def does_vote_count(link, receiver: Receiver) -> bool:
     return bool(receiver.received)
 
 
-async def test_a_peer_gets_entries_and_its_votes_count_only_while_it_reports_the_floor(port):
-    receiver, found = Receiver(), []
+async def test_a_peer_that_reports_no_version_gets_no_entries_and_its_votes_do_not_count(port):
+    receiver = Receiver()
     async with linked(port, receiver, floor=FLOOR) as link:
         await eventually(lambda: link.connected)
-        for streams in (0, 1, 0):
-            link.on_peer_streams(streams)
-            found.append((link.send("lock", ENTRIES), await does_vote_count(link, receiver)))
+        # This may be the stream of an earlier process, which only looks open.
+        link.on_peer_streams(1)
+
+        assert (link.send("lock", ENTRIES), await does_vote_count(link, receiver)) == (False, False)
         snapshot = InstallSnapshot("b", "a", 3, 7, SnapshotMeta(7, 3, 90, CONFIGURATION))
         with pytest.raises(ConnectionError, match="has not reported"):
             await link.send_chunk("lock", SnapshotChunk(snapshot, "id", 1, 0, b"x", 0))
-
-    assert found == [(False, False), (True, True), (False, False)]
 
 
 async def test_a_response_of_this_release_is_a_report(client):
@@ -132,10 +130,9 @@ async def test_a_response_of_this_release_is_a_report(client):
         assert (link.send("lock", ENTRIES), await does_vote_count(link, receiver)) == (True, True)
 
 
-async def test_a_refused_peer_gets_nothing_although_the_stream_of_its_last_process_looks_open(port):
+async def test_a_refused_peer_gets_nothing_until_it_has_sent_a_request_of_the_floor(port):
     async with linked(port, Receiver(), floor=FLOOR) as link:
         await eventually(lambda: link.connected)
-        link.on_peer_streams(1)
 
         link.version.on_request(OLD)
 
@@ -144,17 +141,25 @@ async def test_a_refused_peer_gets_nothing_although_the_stream_of_its_last_proce
         with pytest.raises(ConnectionError, match="too old"):
             await link.inquire("lock", b"")
         link.version.on_request(FLOOR)
-        assert (link.send("lock", ENTRIES), link.connected, link.refusal) == (True, True, "")
+        assert (link.send("lock", VOTE), link.connected, link.refusal) == (True, True, "")
 
 
 async def test_a_delayed_request_of_an_old_process_does_not_cut_off_the_upgraded_peer(monkeypatch):
     monkeypatch.setattr(peer_version, "REFUSED_SECONDS", 0.01)
-    by_stream, by_response = PeerVersion(FLOOR), PeerVersion(FLOOR)
-    by_stream.on_incoming_streams(1)
-    by_response.on_outgoing_stream({KNOWN_HEADER: str(FLOOR)})
+    unreported, reported = PeerVersion(FLOOR), PeerVersion(FLOOR)
+    reported.on_outgoing_stream({KNOWN_HEADER: str(FLOOR)})
 
-    for version in (by_stream, by_response):
+    for version in (unreported, reported):
         version.on_request(OLD)
 
-    assert (by_stream.has_reported, by_response.has_reported, by_response.refused) == (False, True, None)
-    await eventually(lambda: by_stream.has_reported and by_stream.refused is None)
+    assert (unreported.refused, reported.has_reported, reported.refused) == (OLD, True, None)
+    await eventually(lambda: unreported.refused is None)
+
+
+def test_a_report_ends_with_its_stream():
+    version = PeerVersion(FLOOR)
+    version.on_outgoing_stream({KNOWN_HEADER: str(FLOOR)})
+
+    version.on_outgoing_stream(None)
+
+    assert not version.has_reported

@@ -8,7 +8,6 @@ from statistics import median
 import aiohttp
 import pytest
 
-from mufakat_server.raft.transport import recipient
 from mufakat_server.services.simulation.world import World, mufakat_world
 
 pytestmark = pytest.mark.long
@@ -94,24 +93,5 @@ def test_nodes_with_the_settings_for_slow_networks_connect_and_elect(round_trip_
         world.until(lambda: world.leader("lock") not in (None, first), 30, "another node leads")
         first.start()
         world.until_all_serve(30)
-
-        assert world.failures == []
-
-
-def test_streams_to_an_earlier_release_open_with_a_round_trip_of_300_ms(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its handshake does not name the node, so the caller asks for the name on a second connection."""
-    monkeypatch.setattr(recipient, "NODE_HEADER", "X-Never-Sent")
-    never_longer = {"MUFAKAT_ELECTION_TIMEOUT_LIMIT_MS": "800"}
-    with mufakat_world(seed=1, groups=("lock",), settings=never_longer, by_name=True) as world:
-        world.until_all_serve()
-        separate(world, 150_000)
-        follower = next(each for each in world.nodes.values() if each is not world.leader("lock"))
-
-        follower.kill()
-        follower.start()
-        world.until(lambda: follower.context is not None and bool(follower.context.nodes), 5, "the node runs")
-        assert follower.context is not None
-        peers, others = follower.context.nodes["lock"].peers, world.nodes.keys() - {follower.name}
-        world.until(lambda: all(map(peers.is_connected, others)), 2, "its first attempts open the streams")
 
         assert world.failures == []
