@@ -1,4 +1,4 @@
-"""Upgrades real nodes of release 0.4.0 one by one, while a Celery worker consumes from several queues."""
+"""Upgrades real nodes of `FLOOR_RELEASE` one by one, while a Celery worker consumes from several queues."""
 
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -16,11 +16,11 @@ from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.cluster.tools import COMMAND, NODES, call, kill_process_of, running_cluster, wait_until
 from tests.library.adapters import Process, addresses_of
 from tests.library.brokers import url_of
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
-RELEASE = "eca1a505"
 QUEUES = [f"customer{number}" for number in range(5)]
 #: The worker starts at least this many tasks between two steps.
 TASKS_PER_STEP = 50
@@ -43,7 +43,7 @@ def note(name):
 
 
 def test_neither_a_rolling_upgrade_nor_killed_nodes_lose_or_repeat_a_task(tmp_path):
-    check_out(RELEASE, released_code := tmp_path / "old")
+    check_out(FLOOR_RELEASE, released_code := tmp_path / "old")
     sent, is_over = ["long"], Event()
     (started := tmp_path / "started").touch()
 

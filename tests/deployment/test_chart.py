@@ -13,6 +13,7 @@ import yaml
 from mufakat_server.common.settings.config import SETTINGS
 from tests.cluster.tools import COMMAND, ROOT
 from tests.deployment.manifests import KUBERNETES, VERSIONS, awaited_pods, environment, of_kind, rendered, settings_of
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, command_of
 
 HELM = shutil.which("helm") or shutil.which("helm", path=ROOT / "build" / "helm" / "bin")
@@ -222,8 +223,8 @@ def test_job_before_an_upgrade_refuses_the_same_secrets_as_a_pod(values, changed
         assert done.returncode == (2 if problem else 0) and problem in done.stderr, done.stderr
 
 
-def test_image_of_0_4_0_accepts_the_variables_of_a_pod(tmp_path):
-    check_out("eca1a505", tmp_path / "released")
+def test_image_of_the_floor_release_accepts_the_variables_of_a_pod(tmp_path):
+    check_out(FLOOR_RELEASE, tmp_path / "released")
     manifests = chart("")
     (node,) = containers(node_pod(manifests))
 

@@ -10,7 +10,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 sandbox=tests/kubernetes/sandbox.sh
 repository=${REPOSITORY:-mufakat-test}
-release=0.4.0+eca1a505
+release=0.5.0+e756e411
 base=${MUFAKAT_BASE_IMAGE:-python:3.14-slim}
 
 fail() { echo "$1" >&2; exit 1; }

@@ -1,6 +1,5 @@
-"""Releases of the chart 0.4.0 upgrade in place."""
+"""Releases of the chart of `FLOOR_RELEASE` upgrade in place."""
 
-import json
 from pathlib import Path
 
 import pytest
@@ -30,7 +29,7 @@ def test_chart_and_image_upgrade_with_the_old_defaults(released):
     before, last_token = data_of(released, "mufakat-0", ADDRESS, "fill")
     released.start_load(ADDRESS, image=released.images.released)
 
-    with released.without_failed_calls("from the chart 0.4.0"):
+    with released.without_failed_calls("from the released chart"):
         released.upgrade(image_values(released.images.current))
         released.wait_ready()
 
@@ -51,23 +50,3 @@ def test_chart_alone_keeps_a_secret_that_lost_its_annotation(released):
     released.wait_ready()
     assert released.get("secret", "mufakat-secrets")["data"] == before
     released.back_up()
-
-
-@pytest.mark.parametrize("is_protected", [False, True])
-def test_no_rollback_revives_a_token_after_the_upgrade_from_0_4_0(apps, tmp_path, is_protected):
-    """Follows the upgrade step: it leaves no revision that contains the Secret."""
-    check_out(FLOOR_RELEASE, tmp_path / "released", Path("docker/kubernetes"))
-    old = tmp_path / "released" / "docker" / "kubernetes"
-    apps.install("--set", f"{image_values(apps.images.released)},protectSecret={is_protected}", chart=old)
-    if not is_protected:
-        apps.helm("upgrade", "mufakat", old, "--reuse-values", "--set", "protectSecret=true", *WAIT)
-    apps.upgrade(image_values(apps.images.current), "--history-max", "2")
-    tokens, _ = apps.secret("mufakat-secrets", "MUFAKAT_AUTH_TOKENS").split(",reader:")
-    apps.change_secret(MUFAKAT_AUTH_TOKENS=tokens)
-
-    for each in json.loads(apps.helm("history", "mufakat", "--output", "json")):
-        assert "kind: Secret" not in apps.helm("get", "manifest", "mufakat", "--revision", each["revision"])
-    # The image 0.4.0 cannot open the upgraded data, so this does not wait for the pods.
-    apps.helm("rollback", "mufakat", "--force-conflicts", "--no-hooks")
-
-    assert apps.secret("mufakat-secrets", "MUFAKAT_AUTH_TOKENS") == tokens

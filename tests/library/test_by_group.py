@@ -10,10 +10,8 @@ from mufakat._connection import unsupported
 from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.services.base.api.errors import from_raft
 from mufakat_server.services.queue.sweeps import steps
-from tests.helpers import WITHIN_SECONDS
 from tests.library.queue_tools import simulated
 from tests.library.scripted import scripted
-from tests.released.checkout import released_node
 
 CHANGES = {
     "purge": lambda queue, group: queue.purge(group=group),
@@ -96,22 +94,3 @@ async def test_change_fails_while_a_member_is_older(name, monkeypatch):
             await CHANGES[name](client.queue("q"), "a")
 
     assert set(node.values_of(f"queue.{name}", "group")) == {"a"}
-
-
-@pytest.mark.long
-@pytest.mark.cluster
-def test_node_of_release_0_4_0_rejects_each_request_for_a_group(tmp_path, cli):
-    with released_node("eca1a505", tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
-        address = f"http://127.0.0.1:{node.port}"
-        with mufakat.sync.connect(address, timeout=WITHIN_SECONDS) as mk:
-            queue = mk.queue("q")
-            for group in "ab":
-                queue.send(1, group=group)
-
-            for call in (*CALLS.values(), lambda queue, _: queue.largest_groups()):
-                with pytest.raises(mufakat.Refused, match="Upgrade all nodes first"):
-                    call(queue, "a")
-            purged = cli("queue", "purge", "q", "--group", "a", "--yes", "--node", address)
-
-            assert (purged.exit_code, "Upgrade all nodes first" in purged.stderr) == (1, True)
-            assert queue.stats()["ready"] == 2

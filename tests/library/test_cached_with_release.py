@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released import NEWEST
+from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out
 
 pytestmark = pytest.mark.long
@@ -37,17 +37,17 @@ for function, id in (written, 7), (written, "not:ordinary"), (bare, "deployed"):
 
 
 def test_values_and_invalidations_pass_between_releases(node, tmp_path):
-    check_out(NEWEST, old := tmp_path / "old", Path("clients/python"))
+    check_out(FLOOR_RELEASE, old := tmp_path / "old", Path("clients/python"))
 
     def run(step: str, name: str) -> list[str]:
         environ = os.environ | ({"PYTHONPATH": str(old / "clients/python")} if name[:3] == "old" else {})
         command = [sys.executable, "-c", PROGRAM, node, step, name]
         return subprocess.check_output(command, env=environ, text=True, timeout=60).split()
 
-    assert ["old1", "old1", "old1"] == run("call", "old1")
-    assert ["old1", "old1", "old1"] == run("call", "new1")
+    assert ["old1"] * 3 == run("call", "old1") == run("call", "new1")
     run("invalidate", "new")
-    assert ["new2", "new2", "new2"] == run("call", "new2")
-    assert ["new2", "new2", "new2"] == run("call", "old2")
+    assert ["new2"] * 3 == run("call", "new2") == run("call", "old2")
+    run("invalidate", "old")
+    assert ["new3"] * 3 == run("call", "new3")
     run("delete", "old")
-    assert ["new3", "new3", "new3"] == run("call", "new3")
+    assert ["new4"] * 3 == run("call", "new4")

@@ -74,11 +74,11 @@ def test_snooze_and_hold_use_no_attempt_with_released_nodes(tmp_path):
         queue = client.queue("jobs")
         queue.configure(max_deliveries=1)
         assert ["cancelled"] == [*queue.cancel(queue.send("other job")).values()]
-        queue.send("job")
+        queue.send("job", group="a")
 
         for error in (*errors, mufakat.Reject("gone")):
             with pytest.raises(type(error)), queue.take(wait=WITHIN_SECONDS) as message:
-                assert (1, None, None) == (message.delivery, message.group, message.sent_at)
+                assert (1, "a") == (message.delivery, message.group)
                 raise error
 
         assert ["gone"] == [each.reason for each in queue.dead.list()]

@@ -75,7 +75,6 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{/* The node settings, as a YAML mapping. */}}
 {{- define "mufakat.settings" -}}
 {{- $isRestored := or .Values.restore.claim .Values.restore.manual | not | not -}}
-{{- /* `all` is not the default of the image 0.4.0. */ -}}
 {{- $settings := dict "MUFAKAT_BOOTSTRAP" ($isRestored | ternary "backup" "all") "MUFAKAT_REPLACE_EMPTY" "true" -}}
 {{- if .Values.tls.enabled -}}
 {{- $isIssued := not (empty .Values.tls.certManager.issuerRef) -}}

@@ -10,7 +10,6 @@ from itertools import count, product
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue import group_listing
 from mufakat_server.services.queue.delivery import group_turns, message_groups
 from mufakat_server.services.queue.inspection import queries
@@ -402,19 +401,6 @@ async def test_missing_value_does_not_select_the_whole_queue(served, path, body,
     status, answer = await served.post(path, {"queue": "q", "group": group, **body})
 
     assert (status, "`group`" in answer["detail"], served.node.applied) == (400, True, [])
-
-
-@pytest.mark.parametrize(("path", "body"), REQUESTS)
-async def test_change_of_a_group_is_rejected_while_a_member_is_older(not_upgraded, path, body):
-    not_upgraded.node.log.apply(RaiseVersion(20))
-    await fill(not_upgraded)
-    proposed = not_upgraded.node.proposed
-
-    status, answer = await not_upgraded.post(path, {"queue": "q", "group": "a", **body})
-
-    assert (status, answer["reason"], not_upgraded.node.proposed) == (503, "not_ready", proposed)
-    assert "upgrade all of them" in answer["detail"]
-    assert (await not_upgraded.get("stats", queue="q", group="b"))[1]["ready"] == 2
 
 
 async def test_key_of_one_purge_does_not_answer_the_purge_of_another_group(served):

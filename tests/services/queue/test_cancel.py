@@ -32,10 +32,10 @@ async def test_each_state_tells_what_happened_in_the_named_queue(served, fields,
     assert ([id for id, _ in messages.items()], messages[2].is_cancelled) == (left, "in_flight" in states)
 
 
-@pytest.mark.parametrize(("queue", "status"), [("a", 503), ("", 400), (None, 400)])
-async def test_the_queue_is_never_dropped_from_a_request(not_upgraded, queue, status):
-    messages = fill(not_upgraded)
+@pytest.mark.parametrize("queue", ["", None])
+async def test_the_queue_is_never_dropped_from_a_request(served, queue):
+    messages = fill(served)
 
-    response = await not_upgraded.post("cancel", {"msg_ids": IDS, "queue": queue})
+    response = await served.post("cancel", {"msg_ids": IDS, "queue": queue})
 
-    assert (response[0], len(messages)) == (status, 5)
+    assert (response[0], len(messages)) == (400, 5)

@@ -2,7 +2,6 @@
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, RaiseVersion
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, GiveBack
 
 
@@ -68,24 +67,6 @@ def test_timeouts_and_disconnects_stay_immediate(queue):
             queue.advance(30_000)
         else:
             queue(GiveBack(((1, message["receipt"]),), seen=True))
-
-
-async def test_backoff_and_visibility_wait_for_the_log_version(not_upgraded):
-    """A `retry_delay` of 0 from before counts as unset. A retry across the upgrade is the same request."""
-    served, key = not_upgraded, {"headers": {"Idempotency-Key": "k"}}
-    served.node.log.apply(RaiseVersion(BACKOFF_SINCE - 1))
-    await served.ok("config", {"retry_delay": 0})
-    assert (await delays_of(served, 3), await reported(served)) == ([0, 0, 0], (0, 3_600))
-    assert (await served.post("config", {"retry_delay": "default"}))[1]["reason"] == "not_ready"
-    message = await served.ok("deq")
-    nack = {"msg_id": message["msg_id"], "receipt": message["receipt"]}
-    first = await served.ok("nack", nack, **key)
-
-    served.upgrade()
-
-    assert "visibility" not in message
-    assert await served.ok("nack", nack, **key) == {**first, "replayed": True}
-    assert (await served.ok("nack", await served.delivery()))["state"] == "delayed"
 
 
 async def test_each_delivery_reports_the_visibility_that_applies_to_it(served):

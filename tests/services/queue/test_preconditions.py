@@ -259,14 +259,12 @@ SWEEPS = {"purge": {}, "redrive": {}, "delete": {}, "move": {"to": "to"}}
 
 
 @pytest.mark.parametrize("path", SWEEPS)
-async def test_a_mark_is_never_dropped(not_upgraded, path):
-    """A mark from before the upgrade cannot tell the messages apart, so it stays invalid."""
-    await not_upgraded.ok("push", {"queue": "q", "payload": 1})
-    body = {"queue": "q", "as_of": (await not_upgraded.get("stats", queue="q"))[1]["mark"], **SWEEPS[path]}
-
-    assert (await not_upgraded.post(path, body))[0] == 503
-    served = not_upgraded.upgrade()
+async def test_a_mark_is_never_dropped(served, path):
+    """A mark that begins with 0 is from before log version 22. It cannot tell the messages apart."""
+    await served.ok("push", {"queue": "q", "payload": 1})
     fresh = (await served.get("stats", queue="q"))[1]["mark"]
+    body = {"queue": "q", "as_of": "0.1.0", **SWEEPS[path]}
+
     assert await served.ok(path, body) == {"ok": False, "reason": "changed"}
     assert (await served.ok(path, body | {"as_of": "99.1.0"}))["reason"] == "changed"
     for invalid in (None, "", "1"):
@@ -338,7 +336,6 @@ async def test_a_replaced_schedule_is_not_deleted(served):
         ("move", {"queue": "q", "source": "a"}),
     ],
 )
-async def test_an_older_log_version_refuses_the_other_preconditions(not_upgraded, path, body):
-    assert (await not_upgraded.post(path, body))[0] == 503
-    assert (await not_upgraded.post(path, body | {[*body][-1]: None}))[0] == 400
-    assert not not_upgraded.node.applied
+async def test_the_other_preconditions_cannot_be_null(served, path, body):
+    assert (await served.post(path, body | {[*body][-1]: None}))[0] == 400
+    assert not served.node.applied

@@ -6,6 +6,7 @@ import pytest
 
 from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.base.api.audit import AuditEntry
+from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.queue.answers import Removals
 from mufakat_server.services.queue.local import retention
@@ -20,7 +21,7 @@ def audited(monkeypatch):
     return entries
 
 
-@pytest.fixture(params=[8, KNOWN])
+@pytest.fixture(params=[FLOOR, KNOWN])
 async def filled(not_upgraded, request):
     """`q` has two dead letters and three messages that are a minute old, and one new dead letter and message."""
     served = not_upgraded

@@ -4,8 +4,6 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.base.replicated.floor import FLOOR
-from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue
 from tests.tiers import STREAM_AT_NIGHT
 
@@ -15,7 +13,6 @@ NOTHING = {"ok": False, "reason": "empty", "msg_id": None, "payload": None}
 @pytest.fixture
 def served(not_upgraded):
     """These requests must also work during a rolling upgrade."""
-    not_upgraded.node.log.apply(RaiseVersion(FLOOR))
     return not_upgraded
 
 

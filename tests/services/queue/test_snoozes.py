@@ -49,9 +49,7 @@ def longest(queue):
 
 
 @pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
-@pytest.mark.parametrize("is_upgraded", [True, False])
-async def test_the_last_attempt_can_be_snoozed_again_and_again(not_upgraded, form, is_upgraded):
-    served = not_upgraded.upgrade() if is_upgraded else not_upgraded
+async def test_the_last_attempt_can_be_snoozed_again_and_again(served, form):
     await served.ok("config", {"queue": "q", "max_deliveries": 1})
     await served.ok("push", {"queue": "q", "payload": 1, "group": "a"})
     earlier = []
@@ -69,7 +67,7 @@ async def test_the_last_attempt_can_be_snoozed_again_and_again(not_upgraded, for
         assert not (await served.ok("ack", delivery))["ok"]
 
     (shown,) = (await served.get("peek", queue="q"))[1]["messages"]
-    assert (shown["deliveries"], shown.get("snoozed_s")) == (0, pytest.approx(3, abs=0.1) if is_upgraded else None)
+    assert (shown["deliveries"], shown.get("snoozed_s")) == (0, pytest.approx(3, abs=0.1))
     assert (await served.ok("nack", await served.delivery("q")))["state"] == "dead"
 
 
@@ -83,16 +81,6 @@ async def test_a_snooze_needs_a_delay_which_may_be_zero(served):
 
     assert status == 400 and "needs a `delay`" in error["detail"]
     assert [each["payload"] for each in (await served.ok("deq", {"queue": "q", "max": 2}))["messages"]] == [2, 1]
-
-
-async def test_a_snooze_and_its_form_for_older_nodes_are_one_request(not_upgraded):
-    await not_upgraded.ok("push", {"queue": "q", "payload": 1})
-    body, key = {**await not_upgraded.delivery("q"), "delay": 5}, {"Idempotency-Key": "k"}
-    await not_upgraded.ok("nack", {**body, "unseen": True}, headers=key)
-
-    again = await not_upgraded.upgrade().ok("nack", {**body, "snooze": True}, headers=key)
-
-    assert again == {"ok": True, "state": "delayed", "replayed": True}
 
 
 @pytest.mark.parametrize("hold", ["", "queue"])

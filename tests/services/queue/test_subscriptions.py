@@ -52,7 +52,8 @@ async def test_existing_and_new_messages_are_pushed_up_to_the_credit(served):
     await consumer.ask("$credit", {"of": 1, "count": 1})
 
     await eventually(lambda: consumer.payloads == [1, 2, 3, 4])
-    assert consumer.messages[0] == {"msg_id": "1", "payload": 1, "receipt": "1", "delivery": 1, "queue": "q"}
+    named = {"msg_id": "1", "receipt": "1", "queue": "q"}
+    assert consumer.messages[0] == {**named, "payload": 1, "delivery": 1, "visibility": 3_600, "age_s": 0}
 
 
 async def test_idle_subscription_writes_no_log_entries(served):

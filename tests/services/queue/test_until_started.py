@@ -5,7 +5,6 @@ from collections import Counter
 
 import pytest
 
-from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.commands import Ack, Configure, Dequeue, Enqueue, Nack, Redrive, Reject
@@ -138,20 +137,3 @@ async def test_each_kind_of_send_accepts_it(served):
 
     assert (batch["msg_ids"], then["msg_ids"]) == (["2", "3", "3"], ["4", "4"])
     assert await served.ok("push", FIELDS) == {"ok": True, "msg_id": "5"}
-
-
-@pytest.mark.parametrize(
-    ("path", "body"),
-    [
-        ("push", FIELDS),
-        ("enq_batch", {"messages": [FIELDS]}),
-        ("ack", {"msg_id": "1", "then": [FIELDS]}),
-        ("schedule", {**FIELDS, "name": "s", "every": 60}),
-    ],
-)
-async def test_it_is_rejected_while_a_member_is_older(not_upgraded, path, body):
-    not_upgraded.node.log.apply(RaiseVersion(20))
-
-    status, answer = await not_upgraded.post(path, body)
-
-    assert (status, answer["reason"], not_upgraded.node.applied) == (503, "not_ready", [])
