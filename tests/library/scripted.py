@@ -23,7 +23,8 @@ def granted(ttl: float = 30.0, token: int = 1) -> dict[str, Any]:
 
 def given(payload: Any = 1, *, message: str = "1", delivery: int = 1) -> dict[str, Any]:
     """Returns the response body of a delivered message."""
-    return {"msg_id": message, "payload": payload, "receipt": "1", "delivery": delivery, "queue": "q"}
+    named = {"msg_id": message, "receipt": "1", "queue": "q"}
+    return {**named, "payload": payload, "delivery": delivery, "visibility": 30.0, "age_s": 0.0}
 
 
 #: The default script, in which these operations succeed.
@@ -59,8 +60,12 @@ class ReceivedRequest:
 
     async def push(self, *payloads: Any) -> None:
         """Delivers messages to this consumer, with the ids 1, 2 and so on."""
-        for number, payload in enumerate(payloads, 1):
-            event = {"event": "message", "position": "", "data": given(payload, message=str(number))}
+        await self.send(*(given(payload, message=str(number)) for number, payload in enumerate(payloads, 1)))
+
+    async def send(self, *deliveries: dict[str, Any]) -> None:
+        """Sends these results of `given` to this consumer."""
+        for delivery in deliveries:
+            event = {"event": "message", "position": "", "data": delivery}
             await self.socket.send_str(msgspec.json.encode([(self.number, 100, event)]).decode())
 
 

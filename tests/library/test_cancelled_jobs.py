@@ -155,7 +155,7 @@ async def test_suspect_that_is_cancelled_before_it_starts_frees_its_place_at_onc
 
 
 async def test_extensions_end_when_the_node_has_removed_the_cancelled_message():
-    """A node of 0.4.0 does not extend a cancelled message, which therefore times out."""
+    """A cancelled message is removed if it times out, for example while its consumer is frozen."""
     async with scripted(queue_deq=given(), queue_extend=CANCELLED) as (client, node):
         message = await client.queue("q").take()
         message.on_entered()

@@ -162,9 +162,7 @@ def test_consumers_wait_at_other_nodes_if_one_is_full(world, group, kind, monkey
 REQUESTS: dict[str, Callable[[mufakat.Client], Any]] = {
     "queue.consume": lambda client: anext(client.queues(["a", "b"]).consume()),
     "queue.deq": lambda client: client.queue("a").take(wait=1),
-    "queue.pop": lambda client: client.ask("queue.pop", {"queue": "a", "wait": 1}, wait=1),
     "cache.get": lambda client: client.ask("cache.get", {"key": "a", "wait": 1}, wait=1),
-    "queue.push": lambda client: client.queue("a").send(1),
 }
 
 
@@ -174,11 +172,10 @@ REQUESTS: dict[str, Callable[[mufakat.Client], Any]] = {
         ("queue.consume", "node_listed_queues_max", True),
         ("queue.deq", "node_waiting_max", True),
         ("cache.get", "fill_leases_max", False),
-        # A node of 0.4.0 names no limit.
-        *((operation, None, operation != "queue.push") for operation in REQUESTS),
+        ("queue.deq", None, False),
     ],
 )
-async def test_a_request_tries_another_node_only_if_the_limit_may_be_that_of_the_node(operation, limit, moves):
+async def test_a_request_tries_another_node_only_if_the_limit_is_that_of_the_node(operation, limit, moves):
     rejection = {"reason": "quota", "detail": "No room.", "retry_after_s": 60, **({"limit": limit} if limit else {})}
     async with two_nodes(**{operation.replace(".", "_"): (429, rejection)}) as (client, one, other):
         async with concurrently(REQUESTS[operation](client)) as request:

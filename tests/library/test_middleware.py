@@ -9,11 +9,8 @@ import pytest
 import mufakat
 from mufakat import _hooks
 from mufakat.middleware import Middleware
-from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import ScriptedNode
 from tests.library.senders import both_clients
-from tests.released import FLOOR_RELEASE
-from tests.released.checkout import released_node
 
 pytestmark = both_clients
 
@@ -123,13 +120,10 @@ async def test_a_failing_middleware_is_logged_and_changes_nothing(scripted, faul
     assert [logging.ERROR] == [each.levelno for each in caplog.records if each.name == "mufakat"]
 
 
-@pytest.mark.parametrize(
-    ("status", "reason", "detail", "is_logged"),
-    [(400, "bad_request", "There is no field `trace_headers`.", False), (413, "too_large", "Too large.", True)],
-)
-async def test_refused_headers_are_left_out_under_the_same_key(scripted, status, reason, detail, is_logged, caplog):
+@pytest.mark.parametrize(("status", "reason"), [(400, "bad_request"), (413, "too_large")])
+async def test_refused_headers_are_left_out_under_the_same_key(scripted, status, reason, caplog):
     def push(asked):
-        return (status, {"reason": reason, "detail": detail}) if "trace_headers" in asked.body else {"msg_id": "5"}
+        return (status, {"reason": reason, "detail": "No."}) if "trace_headers" in asked.body else {"msg_id": "5"}
 
     async with scripted(Recording([], x=1), queue_push=push) as (client, node):
         assert "5" == await client.queue("q").send(7)
@@ -137,28 +131,7 @@ async def test_refused_headers_are_left_out_under_the_same_key(scripted, status,
     first, second = node.of("queue.push")
     assert {"queue": "q", "payload": 7} == second.body
     assert first.options["idempotency_key"] == second.options["idempotency_key"]
-    assert is_logged == ("without the headers" in caplog.text)
-
-
-@pytest.mark.long
-@pytest.mark.cluster
-async def test_a_node_of_the_floor_release_gets_each_message_once(connect, tmp_path, caplog):
-    with released_node(FLOOR_RELEASE, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
-        address, middleware = f"http://127.0.0.1:{node.port}", [Recording([], x=1)]
-        client = connect(address, middleware=middleware)
-        queue = client.queue("q", type=int)
-        for _ in range(2):
-            await queue.send(1, key="once")
-        await queue.send_many([2])
-        await client.send_all([queue.draft(3, group="a", dedup_id="b")])
-        await client.close()
-        async with mufakat.connect(address, middleware=middleware) as mk:
-            first, *others = await mk.queue("q").take_many(10)
-            assert await first.ack(then=[queue.draft(4)])
-            others += await mk.queue("q").take_many(10)
-
-    assert [1, 2, 3, 4] == [each.payload for each in (first, *others)]
-    assert "middleware" not in caplog.text
+    assert "without the headers" in caplog.text
 
 
 async def test_a_client_without_middleware_runs_none_of_its_code(scripted, monkeypatch):

@@ -90,27 +90,24 @@ async def test_celery_follows_the_queue(node, configured):
 
 @pytest.mark.long
 async def test_each_message_is_extended_at_the_pace_that_the_queue_reports():
-    timeouts = {"1": 0.3, "2": 900}
-    async with scripted(queue_extend=lambda asked: {"expires_in_s": timeouts[asked.body["msg_id"]]}) as (mk, node):
+    async with scripted() as (mk, node):
         coming = mk.queue("q").consume(concurrency=2)
-        async with await first_of(coming, node, "running", "buffered"):
-            await node.wait_asked("queue.extend", 4)
+        first = asyncio.create_task(anext(coming))
+        consumer = await node.wait_asked("queue.consume")
+        await consumer.send(given("running") | {"visibility": 0.3}, given("buffered", message="2"))
+        async with await first:
+            await node.wait_asked("queue.extend", 3)
 
-    assert 1 == node.values_of("queue.extend", "msg_id").count("2")
-    assert [None, None, 0.3, 0.3] == node.values_of("queue.extend", "visibility")[:4]
+    assert {"1"} == set(node.values_of("queue.extend", "msg_id"))
+    assert {0.3} == set(node.values_of("queue.extend", "visibility"))
 
 
 @pytest.mark.parametrize(
-    ("reported", "options", "delay"),
-    [
-        ({"visibility": 30}, {}, None),
-        ({"visibility": 30}, {"retry": mufakat.Backoff()}, pytest.approx(4, rel=0.2)),
-        ({}, {}, pytest.approx(4, rel=0.2)),
-        ({}, {"retry": None}, None),
-    ],
+    ("options", "delay"),
+    [({}, None), ({"retry": None}, None), ({"retry": mufakat.Backoff()}, pytest.approx(4, rel=0.2))],
 )
-async def test_client_keeps_its_own_backoff_until_the_cluster_has_one(reported, options, delay):
-    async with scripted(queue_deq=given(delivery=3) | reported) as (mk, node):
+async def test_client_leaves_the_backoff_to_the_queue_unless_it_has_its_own(options, delay):
+    async with scripted(queue_deq=given(delivery=3)) as (mk, node):
         with suppress(OSError):
             async with await mk.queue("q", **options).take():
                 raise OSError

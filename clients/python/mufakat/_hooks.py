@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Protocol
 
 from ._arguments import text
-from ._connection.unsupported import UNKNOWN_FIELD
 from ._encoding import encode
 from ._values import check_parts
 from .errors import Refused
@@ -112,7 +111,7 @@ def _valid(headers: Mapping[str, Any]) -> dict[str, Any]:
 async def _ask_either(
     ask: Ask, operation: str, traced: Mapping[str, Any], plain: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Sends the plain request if the added headers are too large, or if the node is too old for them."""
+    """Sends the plain request if the added headers are invalid or too large."""
     try:
         return await ask(operation, traced)
     except Refused as error:
@@ -120,9 +119,7 @@ async def _ask_either(
             raise
         detail = error.detail
     answer = await ask(operation, plain)
-    # Do not log every send of a rolling upgrade.
-    if not detail.startswith(UNKNOWN_FIELD):
-        logger.warning("`%s` was sent without the headers of the middleware: %s", operation, detail)
+    logger.warning("`%s` was sent without the headers of the middleware: %s", operation, detail)
     return answer
 
 

@@ -407,8 +407,7 @@ def _memory_limits(responses: Reports) -> Iterator[Finding]:
 
 
 def is_cache_ready(status: NodeResponses) -> bool:
-    known = [each.known for each in view_of(status).replicas if each.group == "cache" and each.known]
-    return any(each.ready for each in known)
+    return any(each.known.ready for each in view_of(status).replicas if each.group == "cache" and each.known)
 
 
 def _unchosen_policy(responses: NodeResponses) -> Iterator[Finding]:
@@ -683,7 +682,7 @@ def _full_of_dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Findi
 
 
 def _is_filling_with_dead_letters(queue: Mapping[str, Any]) -> bool:
-    # Release 0.4.0 does not report this field.
+    # A node below the floor lacks this field, and `doctor` must still report that its release is too old.
     return bool(queue.get("dead_fullness", 0) > DEAD_LETTERS_SHARE)
 
 

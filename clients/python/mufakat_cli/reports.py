@@ -28,7 +28,7 @@ class GroupReport(Struct, frozen=True):
     #: Number of payloads that the node knows to be damaged or missing on its disk.
     damaged_payloads: int = 0
     ready: bool = False
-    #: True if the group does not accept the node until an operator acts. A node of 0.4.0 does not report it.
+    #: True if the group does not accept the node until an operator acts.
     needs_operator: bool = False
     voters: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
@@ -82,7 +82,7 @@ class SickReport(Struct, frozen=True):
 
 
 class NodeReport(Struct, frozen=True):
-    """The response of `/status`. A node of the previous release omits the fields that are newer."""
+    """The response of `/status`. A node of an earlier release omits the fields that are newer."""
 
     id: str
     #: The cluster id, if the node has one.

@@ -215,7 +215,7 @@ async def test_task_whose_middleware_raises_is_a_failed_attempt():
             nack = (await node.wait_asked("queue.nack")).body
         await broker.shutdown()
 
-    assert nack["reason"] == "OSError: no tracer" and nack["delay"] > 0
+    assert nack["reason"] == "OSError: no tracer" and not nack.keys() & {"delay", "unseen"}
 
 
 async def test_task_that_a_stopping_worker_drops_is_requeued_without_an_attempt():

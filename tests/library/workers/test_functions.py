@@ -230,7 +230,8 @@ async def test_sys_exit_in_a_with_block_is_a_failure_unless_its_code_is_0(code, 
                 sys.exit(code)
 
         nack = (await node.wait_asked("queue.nack")).body
-        assert (nack.get("reason"), nack["delay"] > 0) == (reason, reason is not None)
+        # Without a delay, the queue's backoff applies.
+        assert (nack.get("reason"), nack.get("delay")) == (reason, None if reason else 0)
 
 
 @pytest.mark.parametrize("on_signal", [lambda *_: sys.exit(143), lambda number, frame: sys.exit(1)])

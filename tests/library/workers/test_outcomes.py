@@ -20,7 +20,7 @@ from mufakat import Backoff, Hold, Middleware, Reject, Snooze
 from mufakat.outcomes import outcome_of
 from tests.helpers import WITHIN_SECONDS, code_blocks, eventually
 from tests.library.queue_tools import has_stats, simulated, working
-from tests.library.scripted import concurrently, given, scripted
+from tests.library.scripted import concurrently, scripted
 
 ONCE = Backoff(max_attempts=1)
 
@@ -61,22 +61,6 @@ def test_request_survives_a_process_pool(error):
 def test_snooze_that_the_cluster_would_refuse_fails_where_it_is_raised(seconds):
     with pytest.raises(ValueError, match="`seconds` is"):
         Snooze(seconds)
-
-
-async def test_snooze_is_repeated_without_its_field_for_an_older_node():
-    def nack(asked):
-        return (
-            (400, {"reason": "bad_request", "detail": "There is no field `snooze`."})
-            if "snooze" in asked.body
-            else {}
-        )
-
-    async with scripted(queue_deq=given(), queue_nack=nack) as (client, node):
-        with pytest.raises(Snooze):
-            async with await client.queue("q").take():
-                raise Snooze(0)
-
-        assert {"msg_id": "1", "receipt": "1", "unseen": True, "delay": 0.001} == node.asked[-1].body
 
 
 async def test_other_errors_beside_a_hold_are_logged(caplog):

@@ -69,8 +69,7 @@ async def deliver(webhook: Webhook) -> None:
     async with aiohttp.request("POST", url, json=webhook.model_dump(mode="json"), allow_redirects=False) as response:
         status, retry_after = response.status, response.headers.get("Retry-After", "")
     if status == 429 or (status == 503 and retry_after):
-        sent_at = mufakat.current_message().sent_at
-        if sent_at is not None and datetime.now(UTC) - sent_at > HELD_AGE_MAX:
+        if datetime.now(UTC) - mufakat.current_message().sent_at > HELD_AGE_MAX:
             raise mufakat.Reject(f"HTTP {status}, and too old to wait")
         raise mufakat.Hold(seconds_to_wait(retry_after), "group")  # All webhooks of this customer wait.
     if status == 408 or status >= 500:

@@ -45,8 +45,6 @@ WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"
 UNKNOWN_STATUSES = (499, 500, 504)
 #: These limits apply to each node separately.
 NODE_LIMITS = ("node_watchers_max", "node_waiting_max", "node_listed_queues_max", "node_renewals_max")
-#: If a node of 0.4.0 has no room for one of these operations, its `quota` names no limit.
-MAY_FILL_A_NODE = WAIT_MAY_CHANGE | {"queue.consume"}
 #: A busy cluster stores a key with this prefix for two minutes instead of ten, and evicts it before other keys.
 AUTOMATIC_PREFIX = "~auto."
 #: A request with such a key is repeated for at most this long. The rest is a margin for delayed requests.
@@ -332,8 +330,7 @@ class Calls:
         group = operation.partition(".")[0]
         if status in (408, 429):
             pause_s = float(body.get("retry_after_s", 1))
-            is_unnamed = body.get("reason") == "quota" and "limit" not in body
-            is_full = body.get("limit") in NODE_LIMITS or (is_unnamed and operation in MAY_FILL_A_NODE)
+            is_full = body.get("limit") in NODE_LIMITS
             return FailedAttempt(error_of(body), pause_s=pause_s, full_node=link.address if is_full else None)
         if (is_unknown := status in UNKNOWN_STATUSES) or status == 503:
             self.nodes.avoid(group, link)

@@ -25,8 +25,7 @@ from .source import Source
 
 #: Fraction of the visibility timeout after which a message is extended.
 EXTENDED_SHARE = 1 / 3
-#: A consumer that follows the queue's visibility timeout checks its messages at most at this interval. If a delivery
-#: does not report that timeout, the message is extended at the next check, because an extension reports it.
+#: A consumer that follows the queue's visibility timeout checks its messages at most at this interval.
 FOLLOW_SECONDS = 0.1
 #: Maximum number of concurrent extensions. It is high, so that thousands of messages are extended in time.
 EXTENDED_MAX = 500
@@ -290,7 +289,7 @@ class Consumer(Holder):
     def _receive(self, event: Mapping[str, Any]) -> Message[Any]:
         self._count += 1
         message = Message[Any](self, event["data"], event["data"]["payload"])
-        if self.visibility is None and message.visibility is not None:
+        if self.visibility is None:
             message.renew_at_s = self._loop.time() + message.visibility * EXTENDED_SHARE
             self.visibility_min = min(self.visibility_min, message.visibility)
         return message
@@ -360,7 +359,7 @@ class Consumer(Holder):
         now_s = self._loop.time()
         if due := [each for each in kept if each.renew_at_s <= max(due_s, now_s)]:
             for each in due:
-                each.renew_at_s = now_s + (each.visibility or inf) * EXTENDED_SHARE
+                each.renew_at_s = now_s + each.visibility * EXTENDED_SHARE
             self.client.background.start(self._extend(due), f"mufakat extends messages of {self.source}")
         if kept or not (self._is_paused or self._is_awaited):
             # Keep the timer running. Messages that arrive while the program is busy must be extended, too.
@@ -382,7 +381,7 @@ class Consumer(Holder):
         try:
             for first in range(0, len(messages), EXTENDED_MAX):
                 batch = (each for each in messages[first : first + EXTENDED_MAX] if each.is_held)
-                ends = await asyncio.gather(*(self._renew(each) for each in batch), return_exceptions=True)
+                ends = await asyncio.gather(*(each.renew() for each in batch), return_exceptions=True)
                 errors += filter(None, ends)
         finally:
             self._extending -= 1
@@ -393,16 +392,6 @@ class Consumer(Holder):
             self._timer = self._loop.call_at(self._timer_s, self._extend_all)
         if errors:
             raise errors[0]
-
-    async def _renew(self, message: Message[Any]) -> None:
-        began_s = self._loop.time()
-        try:
-            await message.renew()
-        finally:
-            if message.renew_at_s == inf and message.is_held:
-                # The timeout was unknown until now.
-                message.renew_at_s = began_s + (message.visibility or 0.0) * EXTENDED_SHARE
-                self._extend_later(message.renew_at_s)
 
 
 def _convert_payload(message: Message[Any], kind: Any) -> str | None:

@@ -27,11 +27,8 @@ from ..outcomes import reason_of as reason_of
 END_SECONDS = 2.0
 #: The visibility timeout of a queue whose settings are unchanged.
 VISIBILITY_SECONDS = 30.0
-#: The default of `retry`, which leaves the backoff to the queue. Its own delays apply only in a cluster whose queues
-#: have no default backoff, because failed messages would return at once there.
+#: The default of `retry`, which leaves the backoff to the queue. Only its identity counts, not its delays.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
-#: A node of 0.4.0 would put a message without a delay in front of the other ready ones.
-SNOOZE_SECONDS_MIN = 0.001
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
 #: The start of a shortened traceback gets this many characters, even if the exception has a long message.
@@ -118,7 +115,7 @@ class Message[Payload]:
         self.headers: Mapping[str, Any] = told.get("headers", {})
         self.group: str | None = told.get("group")
         # An age does not depend on the node's clock.
-        self._sent_s: float | None = time.time() - told["age_s"] if "age_s" in told else None
+        self._sent_s: float = time.time() - told["age_s"]
         self._is_last_delivery = "last_attempt" in told
         self._receipt = str(told["receipt"])
         #: The fields that name this delivery in a request.
@@ -134,11 +131,8 @@ class Message[Payload]:
         self.stage: Literal["buffered", "taken", "running"] = "buffered"
         #: True while the consumer extends the message and counts it towards its concurrency.
         self.is_held: bool = True
-        #: The visibility timeout that the delivery has reported. A cluster reports it from the log version on in
-        #: which its queues have a default backoff.
-        self._reported_visibility: float | None = told.get("visibility")
-        #: The visibility timeout. If it is the queue's and was not reported, it is None until the first extension.
-        self.visibility: float | None = consumer.visibility or self._reported_visibility
+        #: The visibility timeout: the consumer's, or else the one that the delivery has reported.
+        self.visibility: float = consumer.visibility or told["visibility"]
         #: The event loop time of the next extension. Used only if the queue's visibility timeout applies.
         self.renew_at_s: float = 0.0
         #: The state that the cluster reported after a nack, such as `delayed` or `dead`. Empty if unknown.
@@ -176,9 +170,9 @@ class Message[Payload]:
         return self._is_last_delivery or (retry is not None and retry.is_last(self.delivery))
 
     @property
-    def sent_at(self) -> datetime | None:
+    def sent_at(self) -> datetime:
         """The time of the send, in UTC and by this host's clock. The time in transit makes it slightly late."""
-        return None if self._sent_s is None else datetime.fromtimestamp(self._sent_s, UTC)
+        return datetime.fromtimestamp(self._sent_s, UTC)
 
     async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
         """Acknowledges the message, so that the queue deletes it. Returns False if it is `lost` or was requeued.
@@ -283,8 +277,7 @@ class Message[Payload]:
                 case "held":
                     return await self.nack(outcome.seconds, reason=outcome.reason, hold=outcome.hold)
                 case "snoozed":
-                    delay = max(outcome.seconds, SNOOZE_SECONDS_MIN)
-                    return await self._end("queue.nack", {"snooze": True, "unseen": True, "delay": delay})
+                    return await self._end("queue.nack", {"snooze": True, "unseen": True, "delay": outcome.seconds})
                 case "interrupted":
                     return await self.give_back()
                 case _:
@@ -300,7 +293,7 @@ class Message[Payload]:
     async def fail(self, reason: str) -> bool:
         """Ends a failed attempt. The message is retried after a backoff, or becomes a dead letter after the last."""
         retry = self._consumer.retry
-        if retry is None or (retry is RETRY and self._reported_visibility is not None):
+        if retry is None or retry is RETRY:
             return await self.nack(reason=reason)
         if retry.is_last(self.delivery):
             return await self.reject(reason=reason)
@@ -371,7 +364,7 @@ class Message[Payload]:
         except _TEMPORARY as error:
             if then and isinstance(error, Unavailable | Overloaded):
                 self._has_ended, settling.obstacle = False, reason_of(error)
-                asyncio.get_running_loop().call_later(self.visibility or VISIBILITY_SECONDS, self._give_up, settling)
+                asyncio.get_running_loop().call_later(self.visibility, self._give_up, settling)
             else:
                 self._retry(settling)
             raise
@@ -413,16 +406,12 @@ class Message[Payload]:
     async def renew(self, *, last_attempt: bool | None = None) -> None:
         """Restarts the visibility timeout. `_last_attempt` explains the argument."""
         # Repeat the known length. If the queue's setting was lowered, it could end before the next extension.
-        fields = {"visibility": self.visibility, "last_attempt": last_attempt}
-        answer = await self._extend({name: value for name, value in fields.items() if value is not None})
-        if "expires_in_s" in answer:
-            self.visibility = float(answer["expires_in_s"])
+        more = {} if last_attempt is None else {"last_attempt": last_attempt}
+        await self._extend({"visibility": self.visibility, **more})
 
     async def renew_through(self, calls: Calls) -> None:
         """Like `renew`, for another thread. It leaves the reaction to a lost message to the message's event loop."""
-        body = {**self._named, "visibility": self.visibility}
-        answer = await calls.ask("queue.extend", body, changes=False)
-        self.visibility = answer.get("expires_in_s", self.visibility)
+        await calls.ask("queue.extend", {**self._named, "visibility": self.visibility}, changes=False)
 
     async def end_through(self, calls: Calls, delay: float) -> None:
         """Settles the message from another thread, because the process is about to end. An unfinished message is
@@ -521,18 +510,15 @@ def _shortened(reason: str) -> str:
 
 
 async def _settle(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """If the cluster rejects a `snooze` or a `hold`, the message is still in flight. So this settles it without."""
+    """If the cluster rejects a `hold`, the message is still in flight. So this settles it without the hold."""
     try:
         return await ask(operation, body)
     except Refused as error:
-        if error.reason != "bad_request" or not body.keys() & {"snooze", "hold"}:
+        if error.reason != "bad_request" or "hold" not in body:
             raise
-        if "snooze" in body:
-            # A node of 0.4.0 does not know the field. With `unseen` and the delay, it uses no attempt either.
-            return await ask(operation, _without(body, "snooze"))
         is_nack = operation == "queue.nack"
         rest = _without(body, "hold") if is_nack else _without(body, "hold", "delay")
-        answer = await _settle(ask, operation, {**rest, "snooze": True} if is_nack else rest)
+        answer = await ask(operation, {**rest, "snooze": True} if is_nack else rest)
         if not answer.get("ok"):
             return answer
         outcome = "was requeued with its delay" if is_nack else "is a dead letter"

@@ -59,7 +59,7 @@ class Message[Payload]:
         return self._message.is_last_attempt
 
     @property
-    def sent_at(self) -> datetime | None:
+    def sent_at(self) -> datetime:
         """The time of the send, in UTC; see `mufakat.Message.sent_at`."""
         return self._message.sent_at
 

@@ -37,8 +37,6 @@ BLOCKED_SHARE = 1 / 12
 NOTICED_SECONDS = 1.0
 #: The thread extends the messages at most once in this fraction of the shortest visibility timeout.
 EXTENDED_SHARE = 1 / 6
-#: The assumed visibility timeout of a message whose delivery has not reported it, until its first extension does.
-UNKNOWN_VISIBILITY_SECONDS = 1.0
 #: Number of messages in a page of `queue.peek`, which is the most that a node allows.
 PEEKED_MAX = 100
 #: Maximum number of concurrent `queue.peek` requests. Their responses contain payloads.
@@ -127,7 +125,7 @@ class LoopWatch:
         if message not in self._checked:
             return False
         # The thread misses a block while it sends requests, or if the whole process is suspended.
-        age_max = min(NOTICED_SECONDS, (message.visibility or UNKNOWN_VISIBILITY_SECONDS) * BLOCKED_SHARE)
+        age_max = min(NOTICED_SECONDS, message.visibility * BLOCKED_SHARE)
         if self._blocked_s <= self._round_began_s and monotonic() - self._round_ended_s < age_max:
             return True
         self._checked.clear()
@@ -202,7 +200,7 @@ class LoopWatch:
         extended_in: object = self
         while not _has_answered(answered) and not self._loop.is_closed() and (messages := self._kept()):
             task, now_s = asyncio.current_task(self._loop), monotonic()
-            visibility = min(each.visibility or UNKNOWN_VISIBILITY_SECONDS for each in messages)
+            visibility = min(each.visibility for each in messages)
             visibility = min(visibility, *(each.visibility_min for each in self._consumers))
             is_blocked = now_s - asked_s >= visibility * BLOCKED_SHARE
             if is_blocked or now_s - asked_s >= NOTICED_SECONDS:
@@ -236,9 +234,8 @@ class LoopWatch:
         page: dict[str, Any] = {"queue": queue, "state": "in_flight", "limit": PEEKED_MAX}
         while True:
             answer = await calls.ask("queue.peek", page, changes=False)
-            # A node of 0.4.0 shows no receipt, and needs none.
             bodies = (
-                {"msg_id": each["msg_id"], "receipt": each.get("receipt"), "visibility": visibility}
+                {"msg_id": each["msg_id"], "receipt": each["receipt"], "visibility": visibility}
                 for each in answer["messages"]
                 if each.get("consumer") == self._client.name and each["msg_id"] not in known
             )

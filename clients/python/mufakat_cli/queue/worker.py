@@ -17,15 +17,14 @@ import os
 import signal
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from math import inf
 from typing import Any
 
 import click
 
-from mufakat import Hold, Message, MufakatError, Overloaded, Queue, Queues, Refused, Unavailable
+from mufakat import Hold, Message, Overloaded, Queue, Queues, Refused, Unavailable
 from mufakat._client_base import ClientBase
-from mufakat._consuming.message import VISIBILITY_SECONDS
 from mufakat._working.jobs import Jobs
 from mufakat.messages import END_SECONDS, EXTENDED_SHARE, RETRY, Source
 
@@ -205,12 +204,6 @@ class Worker:
     async def _work(self, message: Message[Any], client: ClientBase) -> None:
         subject = f"Message {message.id}" + ("" if self._source.is_single else f" of `{message.queue}`")
         async with message:
-            if message.visibility is None:
-                # The guard needs the timeout. An older cluster reports it only after an extension.
-                with suppress(MufakatError):
-                    await message.renew()
-                if message.lost:
-                    return
             ended = await self._call(message)
             if failure := _failure(ended):
                 if self._idle_s is not None:
@@ -232,7 +225,7 @@ class Worker:
     async def _call(self, message: Message[Any]) -> Exit:
         def time_left_s() -> float:
             # If this process is suspended just before an extension, the message stays hidden only for this time.
-            return (message.visibility or VISIBILITY_SECONDS) * (1 - EXTENDED_SHARE)
+            return message.visibility * (1 - EXTENDED_SHARE)
 
         stdin = as_raw(message.payload) if self._is_raw else f"{as_text(as_json(message.payload))}\n".encode()
         ended = await Guarded().run_in(self._guards, time_left_s, _variables(message), stdin)
