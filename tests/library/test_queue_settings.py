@@ -13,7 +13,7 @@ from mufakat.messages import Consumer
 from mufakat.taskiq import MufakatBroker
 from tests.library.brokers import url_of
 from tests.library.queue_tools import due_in_s, has_stats, simulated
-from tests.library.scripted import concurrently, first_of, given, scripted
+from tests.library.scripted import concurrently, given, scripted
 
 
 @pytest.fixture
