@@ -6,12 +6,8 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat._connection import unsupported
-from mufakat_server.raft.errors import NotKnownToAll
-from mufakat_server.services.base.api.errors import from_raft
 from mufakat_server.services.queue.sweeps import steps
 from tests.library.queue_tools import simulated
-from tests.library.scripted import scripted
 
 CHANGES = {
     "purge": lambda queue, group: queue.purge(group=group),
@@ -82,15 +78,3 @@ async def test_redrive_in_several_steps_counts_the_rest_of_its_group(cluster, mk
 async def test_empty_group_is_rejected_without_a_request(name, nowhere):
     with pytest.raises(ValueError, match="`group` is empty"):
         await CALLS[name](mufakat.connect(nowhere).queue("q"), "")
-
-
-@pytest.mark.parametrize("name", CHANGES)
-async def test_change_fails_while_a_member_is_older(name, monkeypatch):
-    monkeypatch.setattr(unsupported, "UNSUPPORTED_SECONDS", 0.01)
-    error = from_raft(NotKnownToAll())
-
-    async with scripted(**{f"queue_{name}": (error.status, error.body)}) as (client, node):
-        with pytest.raises(mufakat.Refused, match="do not support `group` yet"):
-            await CHANGES[name](client.queue("q"), "a")
-
-    assert set(node.values_of(f"queue.{name}", "group")) == {"a"}

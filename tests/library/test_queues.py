@@ -7,7 +7,6 @@ from datetime import UTC, datetime
 import pytest
 
 import mufakat
-from mufakat._connection import unsupported
 from tests.helpers import eventually
 from tests.library.queue_tools import has_stats
 from tests.library.scripted import scripted
@@ -65,21 +64,30 @@ async def test_cancel_spares_dead_letters_and_the_messages_of_other_queues(mk, k
     assert await has_stats(other, ready=1)
 
 
+async def test_cancelled_job_sends_no_follow_ups(mk, key, caplog):
+    queue, pages = mk.queue(key), mk.queue(f"{key}-pages")
+    sent = await queue.send("contract")
+
+    async with await queue.take() as message:
+        await queue.cancel(sent)
+        assert not await message.ack(then=[pages.draft(1)])
+
+    assert message.lost
+    assert "follow-up messages were not sent" in caplog.text
+    assert await has_stats(queue, in_flight=0, ready=0)
+    assert await has_stats(pages, ready=0)
+
+
 @pytest.mark.parametrize(
-    "refusal",
-    [
-        (400, {"reason": "bad_request", "detail": "There is no field `queue`."}),
-        (503, {"reason": "unavailable", "detail": unsupported.NOT_UPGRADED}),
-    ],
+    "call",
+    [lambda q: q.purge(), lambda q: q.dead.list(), lambda q: q.dead.redrive(), lambda q: q.move("other")],
+    ids=["purge", "list", "redrive", "move"],
 )
-async def test_cancel_works_during_a_rolling_upgrade(refusal, monkeypatch):
-    monkeypatch.setattr(unsupported, "UNSUPPORTED_SECONDS", 0.0)
+async def test_missing_queue_is_refused(mk, key, call):
+    with pytest.raises(mufakat.Refused, match=f"There is no queue `{key}`") as raised:
+        await call(mk.queue(key))
 
-    def cancel(asked):
-        return refusal if "queue" in asked.body else {"results": [{"msg_id": "1", "state": "cancelled"}]}
-
-    async with scripted(queue_cancel=cancel) as (client, _):
-        assert await client.queue("q").cancel("1") == {"1": "cancelled"}
+    assert raised.value.reason == "not_found"
 
 
 @pytest.mark.long

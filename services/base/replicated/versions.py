@@ -144,14 +144,10 @@ DEAD_KEPT_SINCE = 19
 #: `ConditionalWrite.copies` mark them.
 COPIES_SINCE = 19
 
-# Version 20.
-#: Raft: a leader can replace a member's disk in one change (`raft.group.membership`).
-REPLACE_SINCE = 20
+# Version 20. All groups: `SetRoom.short_node` and `SetRoom.absent`. All members send reports of their space, and none
+# proposes `ReportDisk` for its disk. Raft: a leader can replace a member's disk in one change.
 #: Lock: requests with different `slots` share a semaphore, and the lowest value applies. Before, they take turns.
 MIXED_SLOTS_SINCE = 20
-#: All groups: `SetRoom.short_node` and `SetRoom.absent`. All members send reports of their space, and none proposes
-#: `ReportDisk` for its disk.
-REPORTS_SINCE = 20
 
 # Version 21. Queue: `until_started` of `Enqueue`, `EnqueueBatch`, `AckThen` and `Schedule`; `group` of `Purge`,
 # `Redrive` and `Move`.

@@ -184,8 +184,10 @@ SESSIONS = {
         queue redrive K             -> 5! no queue `K`
         queue receive K             -> 5! no queue `K`
         queue stats K               -> 5! no queue `K`
-        queue resume K              -> 0! `K` is new
-        queue pause K-2             -> 0! `K-2` is new
+        queue resume K              -> 5! no queue `K`
+        queue pause K               -> 5! no queue `K`
+        queue move K K-2            -> 5! no queue `K`
+        queue set K paused=true     -> 0! `K` is new
     """,
     "a purge needs confirmation": r"""
         queue send K x              -> \d+

@@ -260,6 +260,7 @@ def test_declaration_counts_the_ready_messages(one, two, queue):
 
 
 def test_purge_keeps_the_binding_and_the_unacknowledged_messages(one, queue):
+    assert not queue.purge(), "a declared queue has had no message yet"
     send(one, queue, 1, 2, 3)
     held = queue.get()
 

@@ -15,6 +15,7 @@ from mufakat.testing import simulated_cluster
 from tests.cluster.tools import wait_until
 from tests.helpers import WITHIN_SECONDS, code_blocks
 from tests.library.adapters import Process
+from tests.library.queue_tools import has_stats, simulated
 from tests.library.scripted import scripted
 
 
@@ -159,3 +160,40 @@ def test_close_releases_the_lock_of_another_thread_only_after_its_block(node, ke
 
         assert (leading.result(), is_held()) == ((True, True), not ends)
     assert ("is left to expire" in caplog.text) == (not ends)
+
+
+@simulated
+async def test_drained_job_becomes_a_dead_letter_when_its_ttl_ends(cluster, mk):
+    queue, stop = mk.queue("jobs"), asyncio.Event()
+
+    @queue.worker(concurrency=1)
+    async def job(name):
+        stop.set()
+        await asyncio.sleep(1_000)
+
+    await queue.send_many(["started", "waiting"], ttl=60)
+    await mk.run(drain=1, stop=stop)
+    await asyncio.sleep(60)
+
+    assert [(each.payload, each.deliveries) for each in await queue.dead.list()] == [("started", 0)]
+    assert await has_stats(queue, ready=0, expired_total=1)
+
+
+async def test_drained_job_is_requeued_at_a_node_of_the_previous_release():
+    def nack(asked):
+        is_new = "interrupted" in asked.body
+        return (400, {"reason": "bad_request", "detail": "There is no field `interrupted`."}) if is_new else {}
+
+    async with scripted(queue_nack=nack) as (client, node):
+        stop = asyncio.Event()
+
+        @client.queue("q").worker
+        async def job(_):
+            stop.set()
+            await asyncio.Event().wait()
+
+        running = asyncio.create_task(client.run(drain=0, stop=stop))
+        await node.deliver(1)
+        await running
+
+    assert [True, True] == node.values_of("queue.nack", "unseen")

@@ -187,7 +187,13 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
     def _purge(self, queue: str) -> int:
         """Deletes all ready and delayed messages, and returns their number."""
         stored = self._declared.site.queue(self._declared.prefix + queue)
-        return stored.purge("ready") + stored.purge("delayed")
+        try:
+            return stored.purge("ready") + stored.purge("delayed")
+        except Refused as error:
+            # A declared queue does not exist in the cluster before its first message.
+            if error.reason != "not_found":
+                raise
+            return 0
 
     # Exchanges and bindings
 

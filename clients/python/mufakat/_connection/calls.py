@@ -194,7 +194,6 @@ class Calls:
         *,
         key: str | None = None,
         ready: Callable[[], Awaitable[object]] | None = None,
-        final: Container[str] = (),
     ) -> dict[str, Any]:
         """Retries a call without a time limit. Returns the response, or an empty dict if the client closes.
 
@@ -203,7 +202,6 @@ class Calls:
 
         Args:
             ready: awaited before each attempt.
-            final: error details that are not retried.
 
         Raises:
             MufakatError: the cluster rejected the request.
@@ -213,10 +211,8 @@ class Calls:
             if ready is not None:
                 await ready()
             try:
-                return await self.ask(operation, body, key=key, final=final)
-            except (Unavailable, Overloaded, OutcomeUnknown) as error:
-                if error.detail in final:
-                    raise
+                return await self.ask(operation, body, key=key)
+            except Unavailable, Overloaded, OutcomeUnknown:
                 await asyncio.sleep(RETRY_PAUSE_SECONDS)
         return {}
 

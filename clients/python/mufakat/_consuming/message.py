@@ -13,6 +13,7 @@ from typing import Any, Literal, Protocol
 from .._arguments import seconds, several, text
 from .._client_base import ClientBase
 from .._connection.calls import Calls
+from .._connection.unsupported import is_unknown
 from .._hooks import Ask, ask_observed
 from .._isolation import Isolation
 from .._tasks import Body
@@ -178,7 +179,8 @@ class Message[Payload]:
         """Acknowledges the message, so that the queue deletes it. Returns False if it is `lost` or was requeued.
 
         Args:
-            then: follow-up messages. They are sent atomically with the acknowledgement.
+            then: follow-up messages. They are sent atomically with the acknowledgement. If the message was
+                cancelled, they are not sent, and it is `lost`.
 
         Raises:
             Overloaded, Unavailable: with `then`, nothing was done, for example because the next queue is full. Call
@@ -279,7 +281,7 @@ class Message[Payload]:
                 case "snoozed":
                     return await self._end("queue.nack", {"snooze": True, "unseen": True, "delay": outcome.seconds})
                 case "interrupted":
-                    return await self.give_back()
+                    return await self._end("queue.nack", {"unseen": True, "interrupted": True})
                 case _:
                     # A stop is not a failure, so other consumers may get the message without a delay. For a lost
                     # message, this only frees its place.
@@ -377,6 +379,9 @@ class Message[Payload]:
                 self._release()
         if "warning" in answer:
             logger.warning("follow-up messages of %r: %s", self, answer["warning"])
+        if answer.get("reason") == "message_cancelled":
+            self._lost = True
+            logger.warning("%r was cancelled, so its follow-up messages were not sent", self)
         self.state_after_nack = answer.get("state", "")
         settling.has_failed = not answer["ok"]
         return not settling.has_failed
@@ -419,7 +424,8 @@ class Message[Payload]:
         if self.has_succeeded:
             await calls.ask("queue.ack", self._named)
         else:
-            await calls.ask("queue.nack", {**self._named, "unseen": True, "delay": delay})
+            started = {} if self.stage == "buffered" else {"interrupted": True}
+            await _settle(calls.ask, "queue.nack", {**self._named, "unseen": True, "delay": delay, **started})
 
     async def _extend(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         body = {**self._named, **fields}
@@ -510,10 +516,13 @@ def _shortened(reason: str) -> str:
 
 
 async def _settle(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """If the cluster rejects a `hold`, the message is still in flight. So this settles it without the hold."""
+    """If the cluster rejects `hold` or `interrupted`, the message is still in flight. So this settles it without."""
     try:
         return await ask(operation, body)
     except Refused as error:
+        if is_unknown("interrupted", error):
+            # A node of 0.5.0 does not know the field. With `unseen`, the job uses no attempt there either.
+            return await ask(operation, _without(body, "interrupted"))
         if error.reason != "bad_request" or "hold" not in body:
             raise
         is_nack = operation == "queue.nack"

@@ -53,7 +53,7 @@ class JobRunner:
                     await isolation.last_attempt.before_start(message, marks=marks)
                     await self._watch.before_start(message)
                 except asyncio.CancelledError:
-                    message.is_interrupted = True
+                    await self._client.see_through(message.give_back(), END_SECONDS)
                     raise
                 if self.is_stopping:
                     await self._client.see_through(message.give_back(), END_SECONDS)
