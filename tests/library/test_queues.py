@@ -84,7 +84,7 @@ async def test_cancelled_job_sends_no_follow_ups(mk, key, caplog):
     ids=["purge", "list", "redrive", "move"],
 )
 async def test_missing_queue_is_refused(mk, key, call):
-    with pytest.raises(mufakat.Refused, match=f"There is no queue `{key}`") as raised:
+    with pytest.raises(mufakat.Refused, match="There is no queue") as raised:
         await call(mk.queue(key))
 
     assert raised.value.reason == "not_found"

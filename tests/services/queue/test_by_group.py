@@ -405,6 +405,7 @@ async def test_missing_value_does_not_select_the_whole_queue(served, path, body,
 
 async def test_key_of_one_purge_does_not_answer_the_purge_of_another_group(served):
     key = {"headers": {"Idempotency-Key": "k"}}
+    await served.ok("config", {"queue": "q"})
     await served.ok("purge", {"queue": "q", "group": "a"}, **key)
 
     assert (await served.post("purge", {"queue": "q", "group": "b"}, **key))[0] == 422
