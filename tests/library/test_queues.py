@@ -64,6 +64,15 @@ async def test_cancel_spares_dead_letters_and_the_messages_of_other_queues(mk, k
     assert await has_stats(other, ready=1)
 
 
+async def test_group_concurrency_can_be_unset(mk, key):
+    queue = mk.queue(key)
+    await queue.configure(group_concurrency=3)
+
+    await queue.configure(group_concurrency="default")
+
+    assert (await queue.stats())["settings"]["group_concurrency"] == 1
+
+
 async def test_cancelled_job_sends_no_follow_ups(mk, key, caplog):
     queue, pages = mk.queue(key), mk.queue(f"{key}-pages")
     sent = await queue.send("contract")

@@ -174,7 +174,7 @@ class Administering:
             Refused: a setting is invalid.
         """
         for name, value in settings.items():
-            if name in LIMIT_SETTINGS and value is not None:
+            if name in LIMIT_SETTINGS and value is not None and (name, value) != ("group_concurrency", "default"):
                 check_limit(value, name)
         wait = COUNTING_SECONDS if RETENTION_SETTINGS & settings.keys() else 0.0
         answer = await self.client.calls.ask("queue.config", {"queue": self.name, **settings}, wait=wait)

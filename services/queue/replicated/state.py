@@ -58,7 +58,7 @@ _ID_RANGE = 1 << 64
 
 #: The settings that can be unset. An unset one stores its value of `PLAIN`, which applies only in older log versions.
 OPTIONAL = ("max_bytes", "max_dead", "max_dead_bytes", "dead_ttl_ms", "retry_ms", "retry_ms_max")
-#: The same from `CHOSEN_CONCURRENCY_SINCE` on. An unset `group_concurrency` is 1, but does not apply to SQS senders.
+#: The same from `CHOSEN_CONCURRENCY_SINCE` on. SQS honours groups if `group_concurrency` is set, even to 1.
 _OPTIONAL_WITH_CONCURRENCY = (*OPTIONAL, "group_concurrency")
 
 #: Pairs of `(name, value)`, sorted by name.
