@@ -242,7 +242,7 @@ class Channel(RoutingChannel):
 
     def _restore(self, message: Any) -> None:
         """Requeues an unacknowledged message when the channel closes."""
-        self._begin_end(message.delivery_tag, lambda taken: taken.give_back())
+        self._begin_end(message.delivery_tag, _interrupt)
 
     def _end(self, tag: str, end: End) -> None:
         ending = self._begin_end(tag, end)
@@ -515,6 +515,11 @@ class Transport(virtual.Transport):
 async def _requeue(taken: Taken, reason: str | None) -> None:
     """Celery and kombu expect no backoff, which a nack without a delay would have."""
     await (taken.nack(0, reason=reason) if isinstance(taken, Message) else taken.nack())
+
+
+async def _interrupt(taken: Taken) -> None:
+    """The program has received the message, so its work may be half done."""
+    await (taken.interrupt() if isinstance(taken, Message) else taken.give_back())
 
 
 async def _reach(client: mufakat.Client) -> None:

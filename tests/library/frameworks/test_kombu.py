@@ -24,6 +24,7 @@ from mufakat import sync
 from mufakat._celery import transient
 from mufakat_server.services.queue.replicated.limits import VISIBILITY_MS_MAX
 from tests.cluster.tools import wait_until
+from tests.helpers import WITHIN_SECONDS
 from tests.library.brokers import url_of
 from tests.library.scripted import ScriptedNode
 
@@ -469,3 +470,13 @@ def test_lower_prefetch_limit_applies_at_once_and_get_finds_prefetched_messages(
 
             wait_until(lambda: mk.queue(queue.name).stats()["in_flight"] == 1)
             assert first.decode() == 0
+
+
+@pytest.mark.long
+def test_unacknowledged_message_becomes_a_dead_letter_at_its_expiration(node, key, mk):
+    with Connection(url_of(node)) as connection:
+        queue = connection.SimpleQueue(key)
+        queue.put("half done", expiration=2)
+        queue.get(timeout=WITHIN_SECONDS)
+
+    wait_until(lambda: mk.queue(key).stats()["dead"] == 1)

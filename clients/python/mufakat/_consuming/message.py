@@ -219,6 +219,10 @@ class Message[Payload]:
         """Moves the message to the dead letters. `reason` is stored with it."""
         return await self._end("queue.reject", _reason_field(reason))
 
+    async def interrupt(self) -> bool:
+        """Like `give_back`, for a job that has started. The end of its `ttl` then makes a dead letter."""
+        return await self._end("queue.nack", {"unseen": True, "interrupted": True})
+
     def on_entered(self) -> None:
         """Called at the start of a `with`, by the task or thread that runs its body."""
         self.stage = "running"
@@ -281,7 +285,7 @@ class Message[Payload]:
                 case "snoozed":
                     return await self._end("queue.nack", {"snooze": True, "unseen": True, "delay": outcome.seconds})
                 case "interrupted":
-                    return await self._end("queue.nack", {"unseen": True, "interrupted": True})
+                    return await self.interrupt()
                 case _:
                     # A stop is not a failure, so other consumers may get the message without a delay. For a lost
                     # message, this only frees its place.
