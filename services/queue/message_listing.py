@@ -17,7 +17,7 @@ from .inspection.preconditions import mark_of
 from .inspection.query_results import FindResult, PeekResult, StateName
 from .local.loading import unreadable_error
 from .local.parts import local_queues
-from .missing import NoQueue, describe_missing
+from .missing import NoQueue, describe_missing, is_known
 from .replicated.limits import LIST_MAX
 from .replicated.machine import QueueMachine
 from .replicated.store import QueueStore
@@ -66,7 +66,7 @@ async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked |
     after, group = bodies.cursor_after(query), bodies.only_group(query.group, name_bytes_max)
     source = bodies.only_source(query.source, name_bytes_max)
     store = (await call.linearizable()).store
-    if name not in store.queues and (query.msg_id is None or query.queue is not UNSET):
+    if not is_known(store, name) and (query.msg_id is None or query.queue is not UNSET):
         return NotPeeked(detail=describe_missing(name), queue=name, state=query.state, messages=[])
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
     version = call.node().machine.version

@@ -42,6 +42,9 @@ class IdleQueues:
         if count := self._sources.pop(name, 0) + change:
             self._sources[name] = count
 
+    def has_sources(self, name: str) -> bool:
+        return name in self._sources
+
     def is_idle_since(self, name: str, time_ms: int) -> bool:
         return name in self._since_ms and self._since_ms[name] <= time_ms
 

@@ -189,6 +189,11 @@ SESSIONS = {
         queue move K K-2            -> 5! no queue `K`
         queue set K paused=true     -> 0! `K` is new
     """,
+    "the queue of a schedule can be paused before its first run": r"""
+        queue schedule K K x --every 1h -> .+
+        queue pause K                   ->
+        queue unschedule K              ->
+    """,
     "a purge needs confirmation": r"""
         queue send K x              -> \d+
         queue purge K               -> 2! would be lost: 1\.

@@ -46,3 +46,10 @@ async def test_peek_by_id_needs_no_queue(served):
     await served.ok("push", {"queue": "mail", "payload": 1})
 
     assert (await served.get("peek", msg_id="1"))[1]["queue"] == "mail"
+
+
+async def test_queue_of_a_schedule_is_known_before_its_first_run(served):
+    await served.ok("schedule", {"name": "weekly", "queue": "mail", "cron": "0 8 * * MON", "payload": 1})
+
+    assert (await served.get("peek", queue="mail"))[1]["ok"]
+    assert all([(await served.ok(path, {"queue": "mail", **fields}))["ok"] for path, fields in WRITES])

@@ -225,9 +225,9 @@ def stats_of(
     cluster: Cluster, queue: str, response: Mapping[str, Any] | None = None, *, group: str | None = None
 ) -> dict[str, Any]:
     """Returns the statistics of a queue or of its message group. Raises `NotFound`, with `response` attached, if the
-    queue does not exist."""
+    queue does not exist and has no schedule."""
     stats = cluster.read("queue.stats", queue=queue, group=group)
-    if not stats["exists"]:
+    if not stats["exists"] and not cluster.read("queue.schedules", queue=queue, limit=1)["schedules"]:
         raise NotFound(absent(queue), response)
     return stats
 
