@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from .env_file import decoded_lines
-from .parsers import SettingsError, parse_list
+from .parsers import SettingsError
 from .placeholders import weakness_of
 from .tokens import Prefixes, Token, parse_entries, unnamed_in
 
@@ -80,12 +80,12 @@ def tokens_in(lines: Sequence[str], fixed: Sequence[Token], earlier: Sequence[st
 
 def remaining_in(lines: Sequence[str], fixed: Sequence[Token], current: Iterable[Token]) -> tuple[Token, ...]:
     """Returns the `current` tokens that stay valid with an invalid file: the tokens `fixed` of the setting, and those
-    whose entry is unchanged."""
+    whose entry is unchanged and in a valid line."""
     entries = set(map(_entry_of, fixed))
     for line in lines:
-        for text in parse_list(_COMMENT.sub("", line)):
-            with suppress(ValueError):
-                entries.update(map(_entry_of, parse_entries(text, Counter())))
+        # No part of an invalid line counts. The rest of the line may be meant to restrict or disable its entry.
+        with suppress(ValueError):
+            entries.update(map(_entry_of, parse_entries(_COMMENT.sub("", line), Counter())))
     return tuple(token for token in current if _entry_of(token) in entries)
 
 

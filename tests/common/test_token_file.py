@@ -36,19 +36,20 @@ def test_file_without_entries_has_no_tokens(tmp_path, data):
 
 
 def test_invalid_file_keeps_exactly_the_tokens_of_unchanged_entries():
-    """The entries also move, which changes their default names, and share their lines with invalid ones."""
+    """The entries also move, which changes their default names."""
     fixed = parse_tokens("admin:in-the-setting")
     forms = ("client:{}", "client name=shop token={}", "client prefix=a: token={}", "client token={} prefix=a:")
     edits = (
         ("client", "admin"), ("client", "cleint"), ("secret", "other"), ("secret", "sec\u200bret"), ("shop", "mail"),
         (" prefix=a:", ""), ("a:", "a:b"), ("client", "# client"), ("client", "reader:11111111;client"),
+        ("client", "// old, client"), (" prefix", ", prefix"),
     )  # fmt: skip
     for seed in range(200):
         random = Random(seed)
         entries = [random.choice(forms).format(f"secret-{number}") for number in range(5)]
         current = tokens_in([*entries, ""], fixed)
         edited = [random.choice((each, each.replace(*random.choice(edits)), "")) for each in entries]
-        lines = [each + random.choice(("", " # note", ",typo")) for each in edited] + ["client:a-new-token", "typo"]
+        lines = [each + random.choice(("", " # note")) for each in edited] + ["client:a-new-token", "typo"]
         random.shuffle(lines)
 
         kept = [token for token, old, new in zip(current[1:], entries, edited, strict=True) if old == new]

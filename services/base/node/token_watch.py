@@ -35,7 +35,7 @@ class TokenWatch:
     def __init__(self, context: NodeContext, disconnect_redis: Callable[[NodeContext], Awaitable[int]]) -> None:
         self._context = context
         self._disconnect_redis = disconnect_redis
-        #: The lines of the last valid file that was not empty.
+        #: The lines of the last valid file that had a token.
         self._last_valid = read_lines(context.settings.auth_tokens_file)
         context.tokens.replace(tokens_in(self._last_valid, context.settings.auth_tokens))
         context.metrics.mufakat_token_file_valid.watch(lambda: [((), int(not context.token_file_problem))])
@@ -69,9 +69,11 @@ class TokenWatch:
             logger.error("the token file is invalid; it adds no token", problem=problem, **await self._use(tokens))
             return
         context.token_file_problem = ""
-        # `command > file` empties the file first. A cut version can follow, which only the older lines reveal.
-        if any(map(str.strip, lines)):
-            self._last_valid = lines
+        if len(tokens) == len(fixed):
+            # `command > file` empties the file first. A cut version can follow, which only the older lines reveal.
+            logger.warning("the token file has no tokens, so all its tokens are revoked", **await self._use(tokens))
+            return
+        self._last_valid = lines
         logger.info("applied the token file", **await self._use(tokens))
 
     async def _use(self, tokens: Sequence[Token]) -> dict[str, object]:
