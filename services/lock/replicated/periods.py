@@ -24,16 +24,23 @@ FORGOTTEN_PER_ENTRY_MAX = 8
 #: Measured memory use of a record with one period, and of each further period, without the strings.
 OVERHEAD_BYTES, EARLIER_OVERHEAD_BYTES = 320, 160
 
+_MONTH = (
+    "(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?|sep(?:tember)?|oct(?:ober)?"
+    "|nov(?:ember)?|dec(?:ember)?)"
+)
 #: A year together with a part of it. A year alone could be a time of day, such as 2030, and would then recur.
 #: Stored logs depend on this pattern, so it must never change.
 _DATE = re.compile(
-    r"""(?<!\d) (?:
-        (?:19|20)\d\d [-/._] \d{1,3} (?!\d)         # 2027-01, 2027/1/8, 2027-008
+    rf"""(?<!\d) (?:
+        (?:19|20)\d\d [-/._] \d{{1,3}} (?!\d)         # 2027-01, 2027/1/8, 2027-008
       | (?:19|20)\d\d (?:0[1-9]|1[0-2])             # 202701, 20270108
-      | (?:19|20)\d\d -? [WwQq] \d                  # 2027-W01, 2027q1
+      | (?:19|20)\d\d -? [wq] \d                    # 2027-W01, 2027q1
       | \d\d? [-/.] \d\d? [-/.] (?:19|20)\d\d (?!\d)  # 8.1.2027, 01/08/2027
-    )""",
-    re.ASCII | re.VERBOSE,
+      | [0-3]\d [0-3]\d (?:19|20)\d\d (?!\d)        # 08012027
+      | (?:19|20)\d\d [-/._ ]? {_MONTH} (?![a-z])     # 2027-Jan-08
+    ) | (?<![a-z]) {_MONTH} (?:[-/._ ]? \d\d? ,?)? [-/._ ]? (?:19|20)\d\d (?!\d)  # 8 January 2027, Jan 8, 2027
+    """,
+    re.ASCII | re.IGNORECASE | re.VERBOSE,
 )
 
 

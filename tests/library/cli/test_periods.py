@@ -203,7 +203,8 @@ def test_time_of_day_is_rejected_with_the_option_of_the_command(cli, key, words)
 def test_each_time_of_day_is_rejected_as_a_label():
     moments = [local("03-01 00:00") + timedelta(minutes=minutes) for minutes in range(0, 1_440, 15)]
     forms = ("%H:%M", "%-H:%M", "%H:%M:%S", "%-I%p", "%-I:%M %p", "%Hh%M", "%H:%MZ", "%H:%M %Z", "T%H:%M%z", ":%M")
-    for label in ("2 a.m.", " 02:00", *(each.strftime(form) for each in moments for form in forms)):
+    written = "2 a.m.", " 02:00", "02:00 Europe/Berlin", "Mon 02:00", "mon-fri 8am", "02:00,14:00", "02.00 WIB"
+    for label in (*written, *(each.strftime(form) for each in moments for form in forms)):
         with pytest.raises(click.UsageError, match=r"use --once day\. .* --period-start"):
             periods.period_of(label, None)
 

@@ -92,6 +92,7 @@ class TestRememberedPeriods:
         [
             "2027-01-08", "2027-01", "2027/1/8", "2027_01_08", "2027-008", "20270108", "202701", "20270108T0200",
             "2027-W01", "2026w52", "2027-Q1", "8.1.2027", "01/08/2027", "1999-12-31", "invoices-2027-01-08-am",
+            "08012027", "01312027", "2027-Jan-08", "8 January 2027", "Jan 8, 2027", "08MAR2027",
         ],
     )  # fmt: skip
     def test_label_names_a_date(self, label):
@@ -99,7 +100,22 @@ class TestRememberedPeriods:
 
     @pytest.mark.parametrize(
         "label",
-        ["am", "monday", "02:00", "2030", "200000", "2000-2100", "01-08", "W01", "shard-12", "12027-01", "2027-٠١"],
+        [
+            "am",
+            "monday",
+            "may",
+            "market-2030",
+            "2030-mayday",
+            "02:00",
+            "2030",
+            "200000",
+            "2000-2100",
+            "01-08",
+            "W01",
+            "shard-12",
+            "12027-01",
+            "2027-٠١",
+        ],
     )
     def test_label_may_recur(self, label):
         assert not names_a_date(label)

@@ -28,9 +28,12 @@ _LIKE_A_DURATION = re.compile(
     r"|P(T?\d{1,3}[smhdwy])+|PT?(\d+[smhd])+|[\d,/ -]*\*.*",
     re.IGNORECASE,
 )
-#: Such as `02:00`, `:30`, `2am`, `14h30` or `02:00 UTC`.
+#: Such as `02:00`, `:30`, `2am` or `14h30`. `02.00` needs a zone after it, because it could be a date.
+_TIME = r"T?(\d?\d?(:\d\d){1,2}|\d\d?h\d\d|\d\d?([:.]\d\d){0,2} ?[ap]\.?m\.?|\d\d?\.\d\d(?= ?[a-z]))"
+#: Times of day, perhaps with a weekday before them and a zone after them.
 _LIKE_A_TIME = re.compile(
-    r"T?(\d?\d?(:\d\d){1,2}|\d\d?h\d\d|\d\d?([:.]\d\d){0,2} ?[ap]\.?m\.?)( ?[a-z]{1,5})?( ?[+-][\d:]+)?",
+    rf"((mon|tue|wed|thu|fri|sat|sun)[a-z]*[ ,-]+)*{_TIME}([ ,]+{_TIME})*"
+    r"( ?[a-z]{1,5}| \w+/[\w/-]+)?( ?[+-][\d:]+)?",
     re.IGNORECASE,
 )
 #: A number of seconds, or a time such as `0200`. A longer number, such as a Unix time, exceeds every interval.
