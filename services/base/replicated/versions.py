@@ -187,7 +187,7 @@ CHOSEN_RETENTION_SINCE = 23
 #: Queue: a schedule cannot replace a schedule of another queue.
 OWN_SCHEDULES_SINCE = 23
 #: Cache: a group without a chosen policy evicts only copies, and the lines that it could evict before (*legacy
-#: lines*). A string of over 1 KiB is no lock.
+#: lines*). A string of over 1 KiB is no lock, nor is a collection with elements of that average size.
 DECLARED_COPIES_SINCE = 23
 #: Lock: a lock remembers its last four periods that name a date.
 DATED_PERIODS_SINCE = 23

@@ -8,7 +8,11 @@ from sys import intern
 from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.events import Topic
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import PINNED_FOREVER_SINCE, REMOVALS_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    DECLARED_COPIES_SINCE,
+    PINNED_FOREVER_SINCE,
+    REMOVALS_SINCE,
+)
 
 from . import eviction, line_changes
 from .collection import Collection
@@ -177,7 +181,9 @@ def resolve(
                 expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
         is_claimed, is_lock = key in claimed and len(value) <= LOCK_BYTES_MAX, False
         if not isinstance(value, bytes):
-            category = PINNED if expires_at is None else _expiring_category(source or line, is_claimed)
+            category = (
+                PINNED if expires_at is None else _expiring_category(context, value, source or line, is_claimed)
+            )
         elif key in copies:
             category = COPY if expires_at is None else EXPIRING_COPY
         elif is_pinned or is_claimed or (line is not None and line.category in _INHERITED):
@@ -264,9 +270,12 @@ def apply_edit(
     return edited.splice_all(splices)
 
 
-def _expiring_category(before: Line | None, is_claimed: bool) -> int:
+def _expiring_category(context: ApplyContext, value: Collection, before: Line | None, is_claimed: bool) -> int:
     """Returns the category of a collection with an expiry. Some libraries keep the holders of a lock in a hash."""
     was_lock = before is not None and before.category == LOCK and not before.is_lock
+    if was_lock and context.version >= DECLARED_COPIES_SINCE:
+        # A lock may get any number of holders, but each is as small as a token.
+        was_lock = value.size <= LOCK_BYTES_MAX * value.count
     return LOCK if is_claimed or was_lock else PINNED_EXPIRING
 
 

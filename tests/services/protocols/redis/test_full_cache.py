@@ -172,6 +172,20 @@ async def test_pages_that_are_written_like_locks_do_not_fill_the_cache(redis, cl
     assert [await client("EXISTS", key) for key in ("lock", "page:0", "page:11")] == [1, 0, 1]
 
 
+async def test_hash_is_a_lock_with_many_holders_but_not_with_a_page(redis, client):
+    redis.cluster.log.apply(RaiseVersion(KNOWN))
+    await configure(redis, client, "allkeys-lru", lines_max=8)
+    claim = "if redis.call('exists', KEYS[1]) == 0 then redis.call('hset', KEYS[1], 'first', 1) redis.call('expire', "
+    for key in ("lock", "page"):
+        await client("EVAL", claim + "KEYS[1], 3600) end", 1, key)
+
+    await client("HSET", "lock", *(each for number in range(200) for each in (f"holder-{number:030}", 1)))
+    await client("HSET", "page", "text", "x" * 10_000)
+
+    await write_pages(client)
+    assert [await client("EXISTS", key) for key in ("lock", "page")] == [1, 0]
+
+
 async def test_lock_that_is_edited_into_a_page_is_no_lock(redis, client):
     redis.cluster.log.apply(RaiseVersion(KNOWN))
     await configure(redis, client, "allkeys-lru", lines_max=8)
