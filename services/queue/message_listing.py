@@ -27,7 +27,7 @@ class NotPeeked(NoQueue, kw_only=True):
     """The queue does not exist. The other fields are those of an empty page, for clients that poll."""
 
     queue: str
-    state: StateName
+    state: StateName | None
     messages: list[PeekedMessage]
     next: None = None
 
@@ -67,7 +67,8 @@ async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked |
     source = bodies.only_source(query.source, name_bytes_max)
     store = (await call.linearizable()).store
     if not is_known(store, name) and (query.msg_id is None or query.queue is not UNSET):
-        return NotPeeked(detail=describe_missing(name), queue=name, state=query.state, messages=[])
+        state = query.state if query.msg_id is None else None
+        return NotPeeked(detail=describe_missing(name), queue=name, state=state, messages=[])
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
     version = call.node().machine.version
 

@@ -146,6 +146,7 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
 
     async def new_id(kind, prefix):
         if kind == "move":
+            await site.ask(ADMIN, "queue.config", queue=f"{prefix}empty")
             return (await site.ask(ADMIN, "queue.move", queue=f"{prefix}empty"))["move_id"]
         await site.ask(ADMIN, "queue.push", queue=f"{prefix}flight", payload=1)
         delivery.update(await site.ask(ADMIN, "queue.deq", queue=f"{prefix}flight"))

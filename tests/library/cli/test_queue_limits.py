@@ -152,8 +152,8 @@ def test_idle_worker_waits_for_the_rate_of_a_group_but_not_for_a_paused_one(queu
         return await find_held_back(*arguments)
 
     monkeypatch.setattr("mufakat_cli.queue.worker.find_held_back", find_late)
-    queue("pause Q --group a")
     queue("set Q group_per_second=3")
+    queue("pause Q --group a")
     for group in "abb":
         queue(f"send Q x --group {group}")
 
