@@ -160,7 +160,7 @@ BUGS = (
     ),
     Bug(
         "expired_message_is_not_counted",
-        f"{_LIFE_CYCLE}:_discard",
+        f"{_LIFE_CYCLE}:expire",
         "store.expire(",
         "store.drop(",
         group="queue",
