@@ -323,6 +323,7 @@ def _plain_text(error: BaseException) -> str:
     try:
         text = f"{type(error).__name__}: {error}"
     except Exception:
+        # The error's `__str__` is the program's code, and may raise. The waiter must still get a result.
         text = reason_of(error)
     return text[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
 

@@ -64,7 +64,7 @@ def attributes_of(queue: Queue) -> dict[str, str]:
     settings = queue.settings
     found = {name: str(number_of(queue, name)) for name in NUMBERS if not name.startswith("Kms")}
     found["VisibilityTimeout"] = str(settings.visibility_ms // 1_000)
-    # SQS has no value for an unlimited retention, so a queue without a TTL reports a time that it exceeds.
+    # SQS has no value for an unlimited retention. So a queue without a TTL reports a minimum.
     _, longest_s, default_s = NUMBERS["MessageRetentionPeriod"]
     unset_s = default_s if settings.is_sqs else longest_s
     found["MessageRetentionPeriod"] = str(settings.message_ttl_ms // 1_000 or unset_s)

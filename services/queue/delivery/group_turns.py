@@ -64,8 +64,8 @@ class GroupTurns:
         """Gives each noted group that is open an active message. Returns the queues that have got one.
 
         Expired messages at the head of a group are dropped on the way. Otherwise each of them would be activated
-        and dropped in a log entry of its own. One that becomes a dead letter is left to its deadline, because a
-        `dead_letter_queue` would add to `noted` during the loop.
+        and dropped in a log entry of its own. A started job is not dropped: its deadline makes it a dead letter.
+        Doing that here could add a group of the `dead_letter_queue` to `noted` during the loop.
         """
         store, now_ms = self._store, self._store.time_ms
         budget = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, store.expiry_budget)

@@ -1,4 +1,4 @@
-"""Tests `Reject`, `Snooze`, `Hold` and `timeout`, and what a message tells its job. `test_mixed_jobs` adds faults."""
+"""Tests `Reject`, `Snooze`, `Hold`, `timeout` and the attributes of a message. `test_mixed_jobs` adds faults."""
 
 import asyncio
 import gc

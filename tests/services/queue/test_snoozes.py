@@ -1,4 +1,4 @@
-"""Tests snoozes and holds, which end a delivery without using an attempt, and what a delivery tells its consumer."""
+"""Tests the fields of a delivery, and snoozes and holds. These two end a delivery without using an attempt."""
 
 import random
 

@@ -520,7 +520,7 @@ def _shortened(reason: str) -> str:
 
 
 async def _settle(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """If the cluster rejects `hold` or `interrupted`, the message is still in flight. So this settles it without."""
+    """Repeats the request without `hold` or `interrupted` if a node rejects that field."""
     try:
         return await ask(operation, body)
     except Refused as error:
