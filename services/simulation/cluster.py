@@ -15,7 +15,7 @@ from types import FrameType
 from typing import Any, NoReturn
 
 import mufakat.sync
-from mufakat import _hold_checks
+from mufakat._locking import hold_checks
 from mufakat.testing import GROUPS, WAIT_SECONDS_MAX, ClusterFailed, Failover, SimulatedCluster
 
 from .node import Node
@@ -189,7 +189,7 @@ def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[Simula
     with ExitStack() as stack:
         # The library's periodic check of held locks would limit each jump over idle time. It is needed only after a
         # loss of data.
-        stack.enter_context(replaced(_hold_checks, CHECK_SECONDS=RUN_SECONDS_MAX))
+        stack.enter_context(replaced(hold_checks, CHECK_SECONDS=RUN_SECONDS_MAX))
         stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
         stack.enter_context(seeded_random(seed))
         world = stack.enter_context(open_world(_World(seed, nodes=nodes)))

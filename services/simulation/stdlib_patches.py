@@ -15,7 +15,7 @@ from datetime import UTC, datetime, tzinfo
 from typing import Any
 
 from mufakat._caching.renewing import Renewal
-from mufakat._threads import Threads
+from mufakat._runtime.threads import Threads
 from mufakat._working.loop_watch import LoopWatch
 
 from .world import World

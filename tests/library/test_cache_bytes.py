@@ -3,7 +3,7 @@
 import pytest
 
 import mufakat.sync
-from mufakat._values import BATCH_MAX
+from mufakat._values.forms import BATCH_MAX
 from tests.library.paths import InThreads
 
 WRITES = {

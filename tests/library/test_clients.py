@@ -14,7 +14,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _client_base
+from mufakat._client import base
 from tests.helpers import eventually
 from tests.library.scripted import ScriptedNode, given, granted, scripted
 
@@ -326,7 +326,7 @@ async def test_close_releases_held_locks(caplog):
 @pytest.mark.long
 async def test_closed_client_does_not_reconnect(monkeypatch):
     """Regression: an unreleased lock was renewed forever, over a new connection that was never closed."""
-    monkeypatch.setattr(_client_base, "CLOSE_SECONDS", 0.1)
+    monkeypatch.setattr(base, "CLOSE_SECONDS", 0.1)
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         async with scripted(lock_acquire=granted(0.3), lock_release=None) as (client, node):

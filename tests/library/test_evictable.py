@@ -9,7 +9,7 @@ from taskiq.depends.progress_tracker import TaskProgress
 
 import mufakat
 import mufakat.sync
-from mufakat._celery.transient import publish
+from mufakat._adapters.celery.transient import publish
 from mufakat.taskiq import MufakatResultBackend
 
 pytestmark = pytest.mark.long

@@ -189,7 +189,7 @@ def test_callers_that_nest_two_keys_in_opposite_order_stop_waiting():
 
 
 async def test_close_does_not_wait_for_a_running_function(node, key, monkeypatch):
-    monkeypatch.setattr("mufakat._client_base.CLOSE_SECONDS", 60)
+    monkeypatch.setattr("mufakat._client.base.CLOSE_SECONDS", 60)
     started = asyncio.Event()
 
     async def load(_):

@@ -12,7 +12,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat._celery.transient import Mailbox
+from mufakat._adapters.celery.transient import Mailbox
 from mufakat._connection import nodes, sessions
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket

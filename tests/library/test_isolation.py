@@ -10,7 +10,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _isolation
+from mufakat._client import isolation
 from mufakat.messages import Consumer
 from tests.helpers import eventually
 from tests.library.queue_tools import simulated
@@ -90,7 +90,7 @@ async def test_workers_of_all_queues_pause_until_the_suspect_is_done():
 
 
 async def test_messages_that_wait_for_each_other_do_not_block_the_worker_forever(monkeypatch):
-    monkeypatch.setattr(_isolation, "LIMIT_SECONDS", 0.02)
+    monkeypatch.setattr(isolation, "LIMIT_SECONDS", 0.02)
     async with scripted() as (client, node):
         jobs = jobs_of(client, "q")
         async with concurrently(client.run()):
@@ -237,7 +237,7 @@ async def test_many_suspects_of_one_queue_do_not_starve_another_queue(cluster, m
     await crash_twice(mk, {"crashed": 8})
 
     async def work(name: object) -> None:
-        await asyncio.sleep(_isolation.TURN_SECONDS / 2)
+        await asyncio.sleep(isolation.TURN_SECONDS / 2)
         done.append(name)
 
     for name in ("crashed", "other"):
@@ -245,7 +245,7 @@ async def test_many_suspects_of_one_queue_do_not_starve_another_queue(cluster, m
     async with concurrently(mk.run()):
         await asyncio.sleep(1)
         await mk.queue("other").send("ordinary")
-        await asyncio.sleep(5 * _isolation.TURN_SECONDS)
+        await asyncio.sleep(5 * isolation.TURN_SECONDS)
 
     assert done.index("ordinary") <= 3
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import mufakat.sync
-from mufakat import _hold_checks
+from mufakat._locking import hold_checks
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.library.scripted import NO_LEADER, NOT_HELD, granted, scripted
 
@@ -14,15 +14,15 @@ TTL = 3_600
 
 @pytest.fixture
 def frequent_checks(monkeypatch):
-    monkeypatch.setattr(_hold_checks, "CHECK_SECONDS", 0.01)
+    monkeypatch.setattr(hold_checks, "CHECK_SECONDS", 0.01)
 
 
 @pytest.mark.parametrize(
     "verdict", [NOT_HELD, (409, {"reason": "fenced", "detail": ""}), {"owner": "another one with the same token"}]
 )
 async def test_lock_is_checked_after_an_outage_that_is_longer_than_a_call(monkeypatch, verdict):
-    monkeypatch.setattr(_hold_checks, "CHECK_SECONDS", TTL)
-    for module in (_hold_checks, mufakat.locks):
+    monkeypatch.setattr(hold_checks, "CHECK_SECONDS", TTL)
+    for module in (hold_checks, mufakat.locks):
         monkeypatch.setattr(module, "RECHECK_SECONDS", 0.01)
     async with scripted(lock_validate=NO_LEADER) as (client, node):
         held = await client.lock("a", ttl=TTL).acquire()

@@ -12,7 +12,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat._threads import Portal
+from mufakat._runtime.threads import Portal
 from mufakat.backoff import BETWEEN_CALLS
 from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import (

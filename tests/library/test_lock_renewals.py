@@ -7,7 +7,7 @@ import pytest
 
 import mufakat
 from mufakat._connection.calls import Calls
-from mufakat._lock_renewals import BATCH_KEYS
+from mufakat._locking.renewals import BATCH_KEYS
 from mufakat.testing import simulated_cluster
 
 pytestmark = pytest.mark.long

@@ -7,7 +7,7 @@ from contextvars import ContextVar
 import pytest
 
 import mufakat
-from mufakat import _hooks
+from mufakat._client import hooks
 from mufakat.middleware import Middleware
 from tests.library.scripted import ScriptedNode
 from tests.library.senders import both_clients
@@ -136,14 +136,14 @@ async def test_refused_headers_are_left_out_under_the_same_key(scripted, status,
 
 async def test_a_client_without_middleware_runs_none_of_its_code(scripted, monkeypatch):
     for name in ("Send", "_entered"):
-        monkeypatch.setattr(_hooks, name, None)
+        monkeypatch.setattr(hooks, name, None)
 
     async with scripted() as (client, node):
         await client.queue("q").send(1)
         await client.queue("q").send_many([1])
 
     assert [{"queue": "q", "payload": 1}] == [each.body for each in node.of("queue.push")]
-    assert _hooks.around_job((), 1) is _hooks.around_job((), 2)
+    assert hooks.around_job((), 1) is hooks.around_job((), 2)
 
 
 class Undecorated(Middleware):

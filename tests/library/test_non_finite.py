@@ -9,7 +9,7 @@ import pytest
 from taskiq import TaskiqResult
 
 import mufakat.sync
-from mufakat._encoding import encode
+from mufakat._values.encoding import encode
 from mufakat.taskiq import MufakatResultBackend
 
 

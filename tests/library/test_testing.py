@@ -39,7 +39,7 @@ with mufakat.testing.cluster(nodes=1):
 #: A killed test run in which a shell replaces the node. The shell creates files without a pause.
 RUN_WITH_BUSY_NODE = """
 import os, pathlib, signal, subprocess, sys, mufakat
-script = pathlib.Path(mufakat.__file__).with_name("_guard.py")
+script = pathlib.Path(mufakat.__file__).parent / "_testing/guard.py"
 guard = subprocess.Popen([sys.executable, "-I", script, str(os.getpid()), sys.argv[1]], process_group=0)
 writing = 'mkdir "$0"; echo; i=0; while [ $i -lt 1000000 ]; do i=$((i + 1)); true > "$0/$((i % 2000))"; done'
 node = subprocess.Popen(["sh", "-c", writing, sys.argv[1]], stdout=subprocess.PIPE, process_group=guard.pid)

@@ -14,7 +14,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat._values import as_type
+from mufakat._values.forms import as_type
 from tests.helpers import eventually
 from tests.library.queue_tools import has_stats
 from tests.library.scripted import concurrently

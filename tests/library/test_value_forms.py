@@ -15,8 +15,8 @@ import pydantic
 import pytest
 
 import mufakat.sync
-from mufakat._encoding import encode
-from mufakat._values import BATCH_MAX, as_stored, as_type, from_stored
+from mufakat._values.encoding import encode
+from mufakat._values.forms import BATCH_MAX, as_stored, as_type, from_stored
 from tests.library.scripted import given, scripted
 
 Item = TypeVar("Item")

@@ -11,7 +11,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat._client_base import PROBE_KEY
+from mufakat._client.base import PROBE_KEY
 from mufakat._connection import breaker, calls
 from tests.helpers import eventually
 from tests.library.scripted import LATE, NO_LEADER, ReceivedRequest, ScriptedNode, ScriptedResponse, scripted

@@ -8,16 +8,16 @@ from typing import Any, NamedTuple, Protocol, TypedDict, Unpack, cast, overload
 
 import msgspec
 
-from ._arguments import seconds, several, text
 from ._caching.cached_call import CachedCall, note_write
 from ._caching.call_keys import CallKey, CallKeys, Invalidation
 from ._caching.filling import LEASE_SECONDS_MAX as LEASE_SECONDS_MAX
 from ._caching.filling import Filling
 from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
 from ._caching.results import ResultType, result_type_of
-from ._client_base import ClientBase
+from ._client.base import ClientBase
 from ._connection.subscription import Subscription
-from ._values import as_stored, checked_batches, from_stored
+from ._values.arguments import seconds, several, text
+from ._values.forms import as_stored, checked_batches, from_stored
 
 #: Maximum number of changes that a watcher buffers.
 WATCHED_MAX = 1_000

@@ -35,24 +35,24 @@ from kombu.transport import TRANSPORT_ALIASES, virtual
 import mufakat
 
 from . import sync
-from ._adapters import acknowledge, group_in
-from ._celery.address import client_of, with_token, without_token
-from ._celery.envelope import message_in, payload_of
-from ._celery.prefetch import Prefetcher, Waker, take_one
-from ._celery.routing import Declarations, RoutingChannel
-from ._celery.settling import Settler
-from ._celery.task_messages import expires_in_worker
-from ._celery.transient import Mailbox, TransientMessage, publish
+from ._adapters.celery.address import client_of, with_token, without_token
+from ._adapters.celery.envelope import message_in, payload_of
+from ._adapters.celery.prefetch import Prefetcher, Waker, take_one
+from ._adapters.celery.routing import Declarations, RoutingChannel
+from ._adapters.celery.settling import Settler
+from ._adapters.celery.task_messages import expires_in_worker
+from ._adapters.celery.transient import Mailbox, TransientMessage, publish
+from ._adapters.shared import acknowledge, group_in
 from ._connection.link import Unreachable
 from ._consuming.source import Source
-from ._system_threads import check_no_eventlet
+from ._runtime.system_threads import check_no_eventlet
 from .errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 from .messages import END_SECONDS, Message
 
 TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
 # A program may use kombu without Celery.
 if find_spec("celery") is not None:
-    import_module("._celery.worker_step", __package__)
+    import_module("._adapters.celery.worker_step", __package__)
 
 #: The longest delay and TTL that the cluster accepts. Beyond that, the Celery worker enforces `eta` and expiry.
 TASK_SECONDS_MAX = 366 * 86_400.0

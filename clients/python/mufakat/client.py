@@ -7,10 +7,10 @@ import os
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
-from ._client_base import TIMEOUT_SECONDS, ClientBase
+from ._client.base import TIMEOUT_SECONDS, ClientBase
 from ._connection.sessions import HttpConnector
 from ._consuming.source import source_of
-from ._sending import send_all
+from ._queueing.sending import send_all
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .caches import Cache

@@ -19,11 +19,11 @@ from typing import Any
 
 from dogpile.cache.api import NO_VALUE, BytesBackend, CacheMutex, SerializedReturnType
 
-from ._adapters import as_bytes, as_value
-from ._client_base import TIMEOUT_SECONDS
+from ._adapters.shared import as_bytes, as_value
+from ._client.base import TIMEOUT_SECONDS
 from ._connection.breaker import ANSWER_SECONDS
-from ._owners import Caller, current_caller
-from ._threads import Portal
+from ._locking.owners import Caller, current_caller
+from ._runtime.threads import Portal
 from .caches import Cache
 from .client import Client
 from .errors import LockTimeout, MufakatError, Unavailable, VersionMismatch

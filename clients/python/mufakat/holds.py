@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-from ._arguments import seconds as _seconds
+from ._values.arguments import seconds as _seconds
 
 Scope = Literal["group", "queue"]
 

@@ -18,17 +18,17 @@ from threading import current_thread, main_thread
 from types import MappingProxyType, TracebackType
 from typing import Any
 
-from ._arguments import seconds, text
-from ._client_base import ClientBase, Holder
-from ._clock import now_s
-from ._hold_checks import RECHECK_SECONDS
+from ._client.base import ClientBase, Holder
 from ._locking import exiting
 from ._locking.blocks import Blocks, generator_frame
+from ._locking.hold_checks import RECHECK_SECONDS
+from ._locking.owners import Caller, is_other_thread
 from ._locking.waiting import wait_for_lock
 from ._locking.watching import LockHolder as LockHolder
 from ._locking.watching import watch_holders
-from ._owners import Caller, is_other_thread
-from ._tasks import Body
+from ._runtime.clock import now_s
+from ._runtime.tasks import Body
+from ._values.arguments import seconds, text
 from .backoff import BETWEEN_CALLS
 from .errors import AlreadyDone, Deadlock, LockLost, LockTimeout, MufakatError, Unavailable
 
@@ -83,7 +83,7 @@ class Held(Holder):
         asker: object = None,
     ) -> None:
         """`more` has the tokens of the other keys that were acquired together with `key`. `asker` is the task or
-        the caller (`_owners`) that owns the lock."""
+        the caller (`owners.py`) that owns the lock."""
         self.tokens: dict[str, int] = {key: token, **more}
         self.key: str = ", ".join(self.tokens)
         self.token: int = token
@@ -396,7 +396,7 @@ class Lock:
         """
         if len(self.keys) > 1:
             raise ValueError("`watch` takes one lock; watch each key separately.")
-        return watch_holders(self._client, self.key)
+        return watch_holders(lambda: self._client.calls, self.key)
 
     def separate(self) -> Lock:
         """Returns a copy of this lock whose holder is not tied to a task or thread.

@@ -11,7 +11,7 @@ An extension reports that a message was cancelled. The message keeps its place i
 has stopped. The consumer then removes it with a nack.
 
 A *suspect* is a message that may have crashed an earlier consumer. The client runs it alone, with the exceptions
-that `_isolation` describes.
+that `_client/isolation.py` describes.
 """
 
 from ._consuming.consumer import EXTENDED_MAX, EXTENDED_SHARE, FORGOTTEN_SECONDS, Consumer

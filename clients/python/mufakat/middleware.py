@@ -1,9 +1,9 @@
-"""The hook for tracing, metrics and error reports. `_hooks` runs it."""
+"""The hook for tracing, metrics and error reports. `_client/hooks.py` runs it."""
 
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from ._hooks import Send as Send
+from ._client.hooks import Send as Send
 from .messages import Message
 
 

@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from ._arguments import text
-from ._client_base import ClientBase
+from ._client.base import ClientBase
+from ._values.arguments import text
 from .errors import Refused, error_of
 from .queue_admin import subject_of
 

@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from ._arguments import seconds as _seconds
-from ._tasks import is_failure
+from ._runtime.tasks import is_failure
+from ._values.arguments import seconds as _seconds
 from .holds import HOLD_SECONDS_MAX, Hold, Scope
 
 Kind = Literal["succeeded", "failed", "rejected", "snoozed", "held", "interrupted", "stopped", "lost"]

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from ._arguments import check_limit, group_of, several
-from ._client_base import ClientBase
-from ._sweeps import Progress, sweep
-from ._values import from_stored
+from ._client.base import ClientBase
+from ._queueing.sweeps import Progress, sweep
+from ._values.arguments import check_limit, group_of, several
+from ._values.forms import from_stored
 from .errors import Refused, error_of
 
 #: Maximum page size of `queue.peek`.

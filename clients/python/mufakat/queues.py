@@ -10,14 +10,14 @@ from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapp
 from datetime import UTC, datetime
 from typing import Any, Literal, Protocol, overload
 
-from ._annotations import ANNOTATION, check_annotation, check_runs, payload_type
-from ._arguments import concurrency_of, key_of, seconds, several_payloads, text
-from ._client_base import ClientBase
+from ._client.base import ClientBase
 from ._consuming.message import ack_many
-from ._handler import Handler
-from ._payload_types import OF_THE_QUEUE, received_type, stored_payload
-from ._sending import enqueue
-from ._values import BATCH_MAX, batches, check_parts, check_type, checked_batches
+from ._queueing.sending import enqueue
+from ._values.arguments import concurrency_of, key_of, seconds, several_payloads, text
+from ._values.forms import BATCH_MAX, batches, check_parts, check_type, checked_batches
+from ._values.payload_types import OF_THE_QUEUE, received_type, stored_payload
+from ._working.annotations import ANNOTATION, check_annotation, check_runs, payload_type
+from ._working.handler import Handler
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .messages import RETRY, Consumer, Draft, Message, Source

@@ -4,11 +4,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal
 
-from ._arguments import seconds, text
-from ._client_base import ClientBase
+from ._client.base import ClientBase
 from ._connection.unsupported import NOT_UPGRADED, is_unknown
-from ._payload_types import stored_payload
-from ._values import from_stored
+from ._values.arguments import seconds, text
+from ._values.forms import from_stored
+from ._values.payload_types import stored_payload
 from .errors import MufakatError, Refused
 
 #: Selects which messages are sent late if they became due while the cluster was down.

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, overload
 
 import mufakat
 
-from ._arguments import several
-from ._client_base import TIMEOUT_SECONDS
-from ._owners import closing_in_this_thread
+from ._client.base import TIMEOUT_SECONDS
+from ._locking.owners import closing_in_this_thread
+from ._runtime.threads import Portal
 from ._sync.cache import Cache as Cache
 from ._sync.locks import Held as Held
 from ._sync.locks import Leadership as Leadership
@@ -31,7 +31,7 @@ from ._sync.queues import DeadLetters as DeadLetters
 from ._sync.queues import Message as Message
 from ._sync.queues import Queue as Queue
 from ._sync.queues import Queues as Queues
-from ._threads import Portal
+from ._values.arguments import several
 from ._working.blocking import run_blocking
 from ._working.job_runner import current_message as current_message
 from ._working.run import DRAIN_SECONDS

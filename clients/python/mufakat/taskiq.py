@@ -41,7 +41,7 @@ from taskiq import (
 from taskiq.depends.progress_tracker import TaskProgress
 from taskiq.labels import LabelType
 
-from ._adapters import (
+from ._adapters.shared import (
     GROUP_LABEL,
     as_bytes,
     as_value,
@@ -52,12 +52,12 @@ from ._adapters import (
     pause_after,
     retry_unknown,
 )
-from ._encoding import check_finite
-from ._taskiq.deliveries import Deliveries, give_back, unsaved
-from ._taskiq.occurrences import Occurrence, Occurrences
-from ._taskiq.send_once import send_once
-from ._taskiq.threads import Threads
-from ._values import as_stored, from_stored
+from ._adapters.taskiq.deliveries import Deliveries, give_back, unsaved
+from ._adapters.taskiq.occurrences import Occurrence, Occurrences
+from ._adapters.taskiq.send_once import send_once
+from ._adapters.taskiq.threads import Threads
+from ._values.encoding import check_finite
+from ._values.forms import as_stored, from_stored
 from ._working.loop_watch import LoopWatch
 from .client import connect
 from .errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable

@@ -198,7 +198,7 @@ class Cluster:
         self._ports = {node: first + number for number, node in enumerate(self.nodes)}
         self.addresses = [f"http://{HOST}:{port}" for port in self._ports.values()]
         self._folder = Path(gettempdir(), f"mufakat-testing-{uuid4().hex}")
-        guard = (sys.executable, "-I", Path(__file__).with_name("_guard.py"), str(os.getpid()), self._folder)
+        guard = (sys.executable, "-I", Path(__file__).parent / "_testing/guard.py", str(os.getpid()), self._folder)
         self._guard = subprocess.Popen(guard, stdin=subprocess.DEVNULL, process_group=0)
         self._folder.mkdir(mode=0o700)
 

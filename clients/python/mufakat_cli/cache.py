@@ -24,7 +24,7 @@ from .output import (
 from .values import HELP, RAW_OPTION, Seconds, value_of
 
 if TYPE_CHECKING:
-    from mufakat._client_base import ClientBase
+    from mufakat._client.base import ClientBase
 
 _TTL = click.option("--ttl", type=Seconds(above=True), help="Time until the value expires.")
 _IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Only at this version.")

@@ -1,6 +1,6 @@
 """The library's client, as far as a command needs it."""
 
-from mufakat._client_base import ClientBase
+from mufakat._client.base import ClientBase
 from mufakat._connection.light import LightConnector
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from asyncio import Runner
     from importlib.metadata import EntryPoint
 
-    from mufakat._client_base import ClientBase
+    from mufakat._client.base import ClientBase
     from mufakat.errors import MufakatError
 
 #: The entry point group in which the server package registers three functions. `here` and `node` implement
@@ -134,8 +134,8 @@ class Cluster:
             click.BadParameter: an address, the token or the CA file is invalid.
         """
         # Imported late, so that `--help` stays fast.
-        from mufakat._arguments import addresses_of, token_of
         from mufakat._connection.ca_file import ca_file_of
+        from mufakat._values.arguments import addresses_of, token_of
 
         here = find_of_node(self._nodes) or (None if self._nodes else find_here())
         if here is None and not self._nodes:

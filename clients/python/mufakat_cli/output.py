@@ -71,14 +71,14 @@ def as_text(value: Any) -> str:
 
 def as_json(payload: Any) -> Any:
     """Returns a payload that the library has received, as it was in the response."""
-    from mufakat._values import as_stored
+    from mufakat._values.forms import as_stored
 
     return as_stored(payload) if isinstance(payload, bytes) else payload
 
 
 def as_raw(value: Any) -> bytes:
     """Returns the bytes of a binary value, and the UTF-8 of `as_text` for any other value."""
-    from mufakat._values import from_stored
+    from mufakat._values.forms import from_stored
 
     value = from_stored(value)
     return value if isinstance(value, bytes) else as_text(value).encode()

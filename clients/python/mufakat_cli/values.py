@@ -117,7 +117,7 @@ def value_of(given: str, *, is_text: bool = False, is_raw: bool = False) -> str 
     import msgspec
 
     if is_raw:
-        from mufakat._values import as_stored
+        from mufakat._values.forms import as_stored
 
         if is_text:
             raise click.UsageError("--raw and --text cannot be combined: a value is either bytes or text.")

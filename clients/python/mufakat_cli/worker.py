@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     import mufakat
     import mufakat.sync
-    from mufakat._handler import Handler
+    from mufakat._working.handler import Handler
 
 #: The default of `Client.run`, whose import would slow down `--help`.
 DRAIN_SECONDS = 8
@@ -105,7 +105,7 @@ def limited_to(names: Sequence[str], handlers: Sequence[Handler]) -> list[Handle
     """Returns the workers of these queues, each with only these queues. Raises `BadUsage` if a queue has none."""
     from dataclasses import replace
 
-    from mufakat._source import Source
+    from mufakat._consuming.source import Source
 
     # A prefix skips dead-letter queues, but a list does not. So a queue with a worker of its own is left to that one.
     named = {name for each in handlers for name in each.source.names}

@@ -21,9 +21,10 @@ numbers pathlib pwd random secrets shlex shutil signal urllib.parse
 #: The modules of the library that send a request, and the shared modules of the commands.
 OURS = """
 mufakat mufakat.backoff mufakat.errors
-mufakat._acquisitions mufakat._arguments mufakat._client_base mufakat._clock mufakat._encoding mufakat._fields
-mufakat._hold_checks mufakat._hooks mufakat._isolation mufakat._last_attempt mufakat._lock_renewals mufakat._owners
-mufakat._pydantic_dataclasses mufakat._system_threads mufakat._tasks mufakat._values
+mufakat._client* mufakat._locking mufakat._locking.acquisitions mufakat._locking.hold_checks mufakat._locking.owners
+mufakat._locking.renewals mufakat._runtime mufakat._runtime.clock mufakat._runtime.system_threads
+mufakat._runtime.tasks mufakat._values mufakat._values.arguments mufakat._values.encoding mufakat._values.fields
+mufakat._values.forms mufakat._values.pydantic_dataclasses
 mufakat._connection mufakat._connection.blocking_* mufakat._connection.breaker mufakat._connection.ca_file
 mufakat._connection.calls mufakat._connection.connector mufakat._connection.frames mufakat._connection.light
 mufakat._connection.link mufakat._connection.nodes mufakat._connection.other_clusters mufakat._connection.tcp
@@ -54,8 +55,8 @@ CASES = {
     "lock run r -- true": f"{LOCKS} {GUARD} mufakat_cli.lock.running",
     "queue send q 1; set q max_deliveries=9; pause q; resume q; ack 0:0; cancel 0; cancel-move 0": "",
     "queue schedule s q 1 --every 1h; unschedule s; move m n": "",
-    "queue receive q; nack 0:0": "mufakat._consuming mufakat._consuming.source mufakat._source",
-    "queue send p 1; redrive p; purge p --yes; delete p --yes": "mufakat._sweeps",
+    "queue receive q; nack 0:0": "mufakat._consuming mufakat._consuming.source",
+    "queue send p 1; redrive p; purge p --yes; delete p --yes": "mufakat._queueing mufakat._queueing.sweeps",
     "queue send t 1; peek t; list; stats t; exceptions t; schedules; moves t": TABLES,
     "queue send g 1; groups g": f"{TABLES} mufakat.queues",
     "queue run --idle 0.1 w -- true": f"mufakat.queues mufakat_cli.queue.worker {GUARD}",

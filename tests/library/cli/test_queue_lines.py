@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from mufakat import _values
+from mufakat._values import forms
 
 TEXT = '{"to": "Zoë\u2028"}\n\n[1]\n'
 
@@ -47,7 +47,7 @@ def test_several_formatted_values_are_explained(cli, key):
 
 
 def test_failed_batch_is_named_and_a_key_prevents_duplicates(cli, key, monkeypatch):
-    monkeypatch.setattr(_values, "BATCH_MAX", 2)
+    monkeypatch.setattr(forms, "BATCH_MAX", 2)
     words = ("queue", "send", "--lines", "--text", "--key", key, key, "-")
 
     failed = cli(*words, stdin="a\nb\n\n" + "c" * (2 << 20))

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 import pytest
 
 import mufakat.sync
-from mufakat._celery import settling
+from mufakat._adapters.celery import settling
 
 
 class Ack:

@@ -17,7 +17,7 @@ from dogpile.cache.region import CacheRegion
 
 import mufakat.sync
 import mufakat.testing
-from mufakat._adapters import as_bytes
+from mufakat._adapters.shared import as_bytes
 from tests.cluster.tools import wait_until
 from tests.library.adapters import Process, program, run
 from tests.library.scripted import NO_LEADER, scripted

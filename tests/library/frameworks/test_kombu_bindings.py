@@ -15,7 +15,7 @@ from kombu.exceptions import ChannelError, OperationalError
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
 from mufakat import sync
-from mufakat._celery import binding_store, bindings, routing
+from mufakat._adapters.celery import binding_store, bindings, routing
 from mufakat._connection.calls import Calls
 from mufakat.errors import Overloaded, Refused
 from tests.cluster.tools import ask, kill_process_of, running_cluster, wait_raised, wait_until

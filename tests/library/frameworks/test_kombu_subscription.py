@@ -177,7 +177,7 @@ def test_buffered_message_that_the_cluster_has_taken_back_is_not_delivered(reade
 
 @pytest.mark.parametrize(("status", "reason"), [(400, "bad_request"), (403, "forbidden")])
 async def test_subscription_is_repeated_after_an_error_unless_it_is_invalid_or_denied(monkeypatch, status, reason):
-    monkeypatch.setattr("mufakat._adapters.PAUSE_SECONDS", 0)
+    monkeypatch.setattr("mufakat._adapters.shared.PAUSE_SECONDS", 0)
     answers = [
         (409, {"reason": "conflict", "detail": "Not now."}),
         (status, {"reason": reason, "detail": "No."}),

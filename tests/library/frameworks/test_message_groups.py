@@ -13,7 +13,7 @@ from taskiq.receiver import Receiver
 
 import mufakat.celery
 import mufakat.sync
-from mufakat._celery import early_tasks
+from mufakat._adapters.celery import early_tasks
 from mufakat.taskiq import MufakatBroker
 from tests.cluster.tools import wait_until
 from tests.library.adapters import Process

@@ -17,7 +17,7 @@ from taskiq.cli.scheduler import run as taskiq_loop
 from taskiq.schedule_sources import LabelScheduleSource
 
 import mufakat
-from mufakat._taskiq import occurrences, send_once
+from mufakat._adapters.taskiq import occurrences, send_once
 from mufakat.taskiq import MufakatBroker, MufakatScheduler
 from mufakat.testing import simulated_cluster
 from mufakat_server.services.simulation.cluster import SimulatedCluster

@@ -40,20 +40,21 @@ jobs = gevent.joinall([gevent.spawn(load) for _ in range(20)], raise_error=True)
 assert [each.value for each in jobs] == [7] * 20 and runs == [1]
 """,
     "start_no_hub_in_a_helper_thread": """
-from mufakat import _client_base, _system_threads
+from mufakat._client import base
+from mufakat._runtime import system_threads
 found = []
 async def ask(calls):
     found.extend([(await calls.ask("node.health", {}, changes=False))["ok"], bool(gevent.get_hub())])
-_system_threads.start_thread(lambda: _client_base.send_from_thread(mufakat.connect(url), ask), "helper")()
+system_threads.start_thread(lambda: base.send_from_thread(mufakat.connect(url), ask), "helper")()
 assert found == [True, False], found
 """,
     "start_no_hub_in_the_thread_that_watches_a_worker": """
-from mufakat import _system_threads
+from mufakat._runtime import system_threads
 from mufakat._working.loop_watch import LoopWatch
 async def create():
     return LoopWatch(mufakat.connect(url))
 watch, hubs = asyncio.run(create()), []
-_system_threads.start_thread(lambda: (watch._watch(), hubs.append(gevent.hub._get_hub())), "helper")()
+system_threads.start_thread(lambda: (watch._watch(), hubs.append(gevent.hub._get_hub())), "helper")()
 assert hubs == [None], hubs
 """,
     "stop_waiting_at_a_timeout": """

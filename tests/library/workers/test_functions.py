@@ -12,8 +12,9 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _client_base, _handler
+from mufakat._client import base
 from mufakat._consuming import consumer
+from mufakat._working import handler
 from tests.helpers import WITHIN_SECONDS
 from tests.library.queue_tools import working
 from tests.library.scripted import LATE, concurrently, given, scripted
@@ -75,7 +76,7 @@ async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
 @pytest.mark.parametrize("fails", [False, True])
 async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fails, monkeypatch, caplog):
     """Regression: the message was requeued immediately, so another worker processed it concurrently."""
-    monkeypatch.setattr(_handler, "WAIT_NOTICE_SECONDS", 0.1)
+    monkeypatch.setattr(handler, "WAIT_NOTICE_SECONDS", 0.1)
     began, may_end = Event(), Event()
 
     def work(_: int) -> None:
@@ -102,9 +103,9 @@ async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fail
 WORKS = """
 import asyncio, os, sys
 import mufakat, mufakat.sync
-from mufakat import _handler
+from mufakat._working import handler
 
-_handler.WAIT_NOTICE_SECONDS = 0.1
+handler.WAIT_NOTICE_SECONDS = 0.1
 _, kind, address, queue = sys.argv
 mk = (mufakat if kind == "asyncio" else mufakat.sync).connect(address)
 
@@ -278,7 +279,7 @@ async def test_current_message_is_that_of_the_calling_thread():
 @pytest.mark.parametrize("operation", ["queue.consume", "queue.deq"])
 async def test_closing_client_requeues_a_message_that_crosses_its_cancellation(operation, monkeypatch):
     """Regression: the message stayed in flight until its visibility timeout, and used up an attempt."""
-    monkeypatch.setattr(_client_base, "CANCELLED_SECONDS", 60)
+    monkeypatch.setattr(base, "CANCELLED_SECONDS", 60)
     async with scripted(**LATE) as (client, node):
         queue = client.queue("q")
         async with concurrently(anext(queue.consume()) if operation == "queue.consume" else queue.take(wait=60)):

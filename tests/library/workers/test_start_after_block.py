@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from mufakat._tasks import Background
+from mufakat._runtime.tasks import Background
 from mufakat._working import loop_watch
 
 SIZES = pytest.mark.parametrize("count", [30, 300])

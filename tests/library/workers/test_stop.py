@@ -10,7 +10,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _client_base
+from mufakat._client import base
 from mufakat.testing import simulated_cluster
 from tests.cluster.tools import wait_until
 from tests.helpers import WITHIN_SECONDS, code_blocks
@@ -139,7 +139,7 @@ mk.queue("mail").worker(lambda _: None)
 
 @pytest.mark.parametrize("ends", [True, False])
 def test_close_releases_the_lock_of_another_thread_only_after_its_block(node, key, ends, monkeypatch, caplog):
-    monkeypatch.setattr(_client_base, "CLOSE_SECONDS", WITHIN_SECONDS if ends else 0.05)
+    monkeypatch.setattr(base, "CLOSE_SECONDS", WITHIN_SECONDS if ends else 0.05)
     entered, may_end = threading.Event(), threading.Event()
 
     def is_held():

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from mufakat._threads import Threads
+from mufakat._runtime.threads import Threads
 from tests.helpers import WITHIN_SECONDS
 
 

@@ -11,9 +11,9 @@ from weakref import WeakSet
 
 import pytest
 
-from mufakat import _threads
-from mufakat._system_threads import fulfil
-from mufakat._threads import Threads
+from mufakat._runtime import threads as threads_module
+from mufakat._runtime.system_threads import fulfil
+from mufakat._runtime.threads import Threads
 from tests.cluster.tools import wait_until
 from tests.helpers import WITHIN_SECONDS
 
@@ -45,8 +45,8 @@ class Inbox(Queue):
 
 @pytest.fixture(autouse=True)
 def inboxes(monkeypatch):
-    monkeypatch.setattr(_threads, "SimpleQueue", Inbox)
-    monkeypatch.setattr(_threads, "_leftovers", _threads._Leftovers())
+    monkeypatch.setattr(threads_module, "SimpleQueue", Inbox)
+    monkeypatch.setattr(threads_module, "_leftovers", threads_module._Leftovers())
 
 
 def submit(pool, function):
@@ -71,7 +71,7 @@ def run(pool, count=1, function=lambda: None):
 
 def pass_idle_time(*threads):
     for each in threads:
-        assert each.timeout == _threads.IDLE_SECONDS
+        assert each.timeout == threads_module.IDLE_SECONDS
         each.inbox.put(TIMEOUT)
         each.join(WITHIN_SECONDS)
         assert not each.is_alive()
@@ -151,18 +151,18 @@ def test_connections_of_ended_threads_do_not_pile_up(monkeypatch):
         gc.collect(1)
 
     local, connections, counts = threading.local(), WeakSet(), []
-    monkeypatch.setattr(_threads, "IDLE_SECONDS", 0)
+    monkeypatch.setattr(threads_module, "IDLE_SECONDS", 0)
     with closing(Threads(2, "work")) as pool:
-        for _ in range(2 * _threads.UNCOLLECTED_THREADS_MAX):
+        for _ in range(2 * threads_module.UNCOLLECTED_THREADS_MAX):
             pass_idle_time(*run(pool, function=connect))
 
-    assert max(counts) <= _threads.UNCOLLECTED_THREADS_MAX
+    assert max(counts) <= threads_module.UNCOLLECTED_THREADS_MAX
 
 
 def test_garbage_is_collected_once_in_the_idle_time_and_never_against_the_program(monkeypatch):
     monkeypatch.setattr(gc, "collect", lambda: None)
-    monkeypatch.setattr(_threads, "monotonic", lambda: 0.0)
-    leftovers, results = _threads._Leftovers(), []
+    monkeypatch.setattr(threads_module, "monotonic", lambda: 0.0)
+    leftovers, results = threads_module._Leftovers(), []
 
     for is_enabled in (False, True, True):
         monkeypatch.setattr(gc, "isenabled", lambda is_enabled=is_enabled: is_enabled)

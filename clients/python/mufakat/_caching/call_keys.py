@@ -33,7 +33,7 @@ from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
-from .._annotations import signature_of
+from .._working.annotations import signature_of
 from .cached_call import SourceKey
 from .claims import claim
 from .functions import (

@@ -25,10 +25,10 @@ from typing import Any, cast
 
 import msgspec
 
-from .._client_base import ClientBase
-from .._clock import now_s
+from .._client.base import ClientBase
 from .._connection.blocking_pool import FirstAttempt
 from .._connection.breaker import ANSWER_SECONDS
+from .._runtime.clock import now_s
 from ..errors import MufakatError, OutcomeUnknown, Unavailable, VersionMismatch
 from ..locks import DRIFT_SHARE
 from .cached_call import CachedCall

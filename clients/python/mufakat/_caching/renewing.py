@@ -11,10 +11,10 @@ import os
 import sys
 from functools import partial
 
-from .._client_base import ClientBase, Holder, send_from_thread
-from .._clock import now_s
+from .._client.base import ClientBase, Holder, send_from_thread
 from .._connection.calls import RETRY_PAUSE_SECONDS, WAIT_SECONDS_MIN, Calls
-from .._system_threads import original, start_thread
+from .._runtime.clock import now_s
+from .._runtime.system_threads import original, start_thread
 from ..errors import MufakatError, Overloaded, Refused
 
 #: Duration of a *fill lease*, the right to compute a missing value, unless it is renewed or the caller gives `lease`.

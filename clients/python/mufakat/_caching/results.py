@@ -17,8 +17,8 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from .._encoding import encode, encode_set_fields, is_model
-from .._values import as_stored, from_stored
+from .._values.encoding import encode, encode_set_fields, is_model
+from .._values.forms import as_stored, from_stored
 from .functions import annotations_of, resolved, unbound
 
 #: `==` compares two values of one of these types exactly.

@@ -7,7 +7,7 @@ from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from typing import Any
 
-from .._client_base import ClientBase
+from .._client.base import ClientBase
 from .._connection.calls import WAIT_SECONDS_MIN
 from ..errors import Refused, VersionMismatch
 from .cached_call import CachedCall

@@ -13,9 +13,9 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from .._clock import now_s
-from .._encoding import encode
-from .._system_threads import in_new_thread
+from .._runtime.clock import now_s
+from .._runtime.system_threads import in_new_thread
+from .._values.encoding import encode
 from ..backoff import Backoff
 from .blocking_socket import REQUEST_BYTES_MAX, REQUEST_ID, BlockingSocket
 from .ca_file import CaFile

@@ -17,7 +17,7 @@ from collections.abc import Coroutine, Mapping
 from math import inf
 from typing import Any
 
-from .._clock import now_s
+from .._runtime.clock import now_s
 from ..backoff import Backoff
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 from .blocking_pool import FirstAttempt

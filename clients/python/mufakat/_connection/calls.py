@@ -22,7 +22,7 @@ from math import inf
 from secrets import token_hex
 from typing import Any
 
-from .._clock import now_s
+from .._runtime.clock import now_s
 from ..backoff import BETWEEN_CALLS
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
 from .blocking_pool import FirstAttempt

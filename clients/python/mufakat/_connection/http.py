@@ -23,7 +23,7 @@ from aiohttp import (
     ConnectionTimeoutError,
 )
 
-from .._encoding import encode
+from .._values.encoding import encode
 from .link import (
     ANSWER_SECONDS,
     CONNECT_SECONDS,

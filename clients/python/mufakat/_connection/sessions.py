@@ -16,7 +16,7 @@ from aiohttp import (
     WSServerHandshakeError,
 )
 
-from .._system_threads import has_greenlets, in_new_thread, original
+from .._runtime.system_threads import has_greenlets, in_new_thread, original
 from .ca_file import CaFile
 from .connector import CLOSE_SECONDS, NotUpgraded, Socket
 from .http import HttpLink, Sessions, read_health

@@ -20,7 +20,7 @@ from typing import Any
 
 import msgspec
 
-from .._encoding import encode
+from .._values.encoding import encode
 from .connector import Connector, NotUpgraded, Socket
 from .frames import PING, PONG, TEXT
 from .link import (

@@ -11,13 +11,13 @@ from weakref import WeakSet
 
 import msgspec
 
-from .._arguments import CONCURRENCY_MAX
-from .._client_base import ClientBase, Holder
+from .._client.base import ClientBase, Holder
+from .._client.isolation import Isolation
 from .._connection.calls import Calls
 from .._connection.link import deliveries_in
 from .._connection.subscription import Subscription
-from .._isolation import Isolation
-from .._values import from_stored
+from .._values.arguments import CONCURRENCY_MAX
+from .._values.forms import from_stored
 from ..backoff import Backoff
 from ..errors import MufakatError, OutcomeUnknown, Unavailable
 from .message import RETRY, VISIBILITY_SECONDS, Message, reason_of

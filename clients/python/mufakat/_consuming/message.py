@@ -10,14 +10,14 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Protocol
 
-from .._arguments import seconds, several, text
-from .._client_base import ClientBase
+from .._client.base import ClientBase
+from .._client.hooks import Ask, ask_observed
+from .._client.isolation import Isolation
 from .._connection.calls import Calls
 from .._connection.unsupported import is_unknown
-from .._hooks import Ask, ask_observed
-from .._isolation import Isolation
-from .._tasks import Body
-from .._values import BATCH_MAX
+from .._runtime.tasks import Body
+from .._values.arguments import seconds, several, text
+from .._values.forms import BATCH_MAX
 from ..backoff import Backoff
 from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 from ..holds import Scope, hold_seconds, scope_of
@@ -413,7 +413,7 @@ class Message[Payload]:
         await self._extend({"visibility": seconds(visibility, "visibility")})
 
     async def renew(self, *, last_attempt: bool | None = None) -> None:
-        """Restarts the visibility timeout. `_last_attempt` explains the argument."""
+        """Restarts the visibility timeout. `last_attempt.py` explains the argument."""
         # Repeat the known length. If the queue's setting was lowered, it could end before the next extension.
         more = {} if last_attempt is None else {"last_attempt": last_attempt}
         await self._extend({"visibility": self.visibility, **more})

@@ -1,1 +1,1 @@
-"""The parts of `Lock`."""
+"""The parts of `Lock`, and the lock state of a client."""

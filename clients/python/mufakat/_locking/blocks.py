@@ -15,7 +15,7 @@ from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from types import FrameType
 from typing import Any, NamedTuple
 
-from .._owners import DELEGATING, Caller
+from .owners import DELEGATING, Caller
 
 Owner = Caller | Task[Any] | None
 

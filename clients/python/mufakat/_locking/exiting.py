@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from signal import SIGTERM
 
-from .._system_threads import original
-from .._tasks import Body
+from .._runtime.system_threads import original
+from .._runtime.tasks import Body
 from ..errors import Unavailable
 
 #: The code by which a shell reports a process that SIGTERM has ended.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from math import inf
 from typing import Any, NamedTuple
 
-from .._clock import now_s
+from .._runtime.clock import now_s
 
 #: Maximum `wait` of one request.
 WAIT_SECONDS_MAX = 3600.0

@@ -1,9 +1,9 @@
 """Implements `Lock.watch`."""
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 
-from .._client_base import ClientBase
+from .._connection.calls import Calls
 from .._connection.subscription import Subscription
 
 #: Maximum number of events that a watcher buffers.
@@ -27,9 +27,10 @@ class LockHolder:
     value: str
 
 
-async def watch_holders(client: ClientBase, key: str) -> AsyncGenerator[list[LockHolder]]:
+async def watch_holders(calls: Callable[[], Calls], key: str) -> AsyncGenerator[list[LockHolder]]:
+    """`calls` is called in the event loop that iterates, which may differ from the creator's."""
     body = {"key": key}
-    subscription = Subscription(client.calls, "lock.watch", lambda: body, lambda: WATCHED_MAX)
+    subscription = Subscription(calls(), "lock.watch", lambda: body, lambda: WATCHED_MAX)
     try:
         while True:
             event = await subscription.next()

@@ -14,8 +14,8 @@ from .._caching.filling import Filling, new_read, uses_cache
 from .._caching.results import result_type_of
 from .._caching.unused_leases import UnusedLeases
 from .._connection.blocking_pool import FirstAttempt
-from .._threads import Portal
-from .._values import batches, from_stored
+from .._runtime.threads import Portal
+from .._values.forms import batches, from_stored
 from ..caches import AnyMethod, CachedFunction, CachedOptions, Caching, Change, Versioned
 from ..errors import Unavailable
 from .calls import BlockingCalls, finished

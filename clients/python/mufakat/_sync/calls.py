@@ -6,11 +6,11 @@ Only an operation that keeps no state on its connection may take this way. Acks 
 from collections.abc import Coroutine, Mapping
 from typing import Any
 
-from .._client_base import ClientBase
+from .._client.base import ClientBase
 from .._connection.blocking_pool import FirstAttempt
 from .._connection.calls import UNKNOWN_STATUSES, outcome_unknown
-from .._system_threads import has_green_sockets
-from .._threads import Portal
+from .._runtime.system_threads import has_green_sockets
+from .._runtime.threads import Portal
 from ..errors import Unavailable
 
 

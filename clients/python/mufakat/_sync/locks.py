@@ -9,8 +9,8 @@ import mufakat
 
 from .._locking import exiting
 from .._locking.blocks import Blocks, generator_frame
-from .._owners import current_caller
-from .._threads import Portal
+from .._locking.owners import current_caller
+from .._runtime.threads import Portal
 from ..errors import LockLost, Unavailable
 from ..locks import LockHolder, lost_error
 

@@ -9,12 +9,12 @@ from typing import Any, overload
 
 import mufakat
 
-from .._annotations import ANNOTATION
-from .._arguments import key_of, several, several_payloads
-from .._hooks import ask_observed
-from .._payload_types import OF_THE_QUEUE
-from .._sweeps import Progress
-from .._threads import Portal
+from .._client.hooks import ask_observed
+from .._queueing.sweeps import Progress
+from .._runtime.threads import Portal
+from .._values.arguments import key_of, several, several_payloads
+from .._values.payload_types import OF_THE_QUEUE
+from .._working.annotations import ANNOTATION
 from ..backoff import Backoff
 from ..holds import Scope
 from ..messages import RETRY, Draft

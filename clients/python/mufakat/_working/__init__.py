@@ -1,1 +1,1 @@
-"""Runs the jobs of workers: their start, their shutdown, and a blocked event loop."""
+"""Registers workers and runs their jobs: their start, their time limit, their shutdown, and a blocked event loop."""

@@ -5,8 +5,8 @@ from contextlib import suppress
 from inspect import iscoroutinefunction
 from threading import Event, Thread
 
-from .._client_base import ClientBase
-from .._threads import Portal
+from .._client.base import ClientBase
+from .._runtime.threads import Portal
 from ..errors import Unavailable
 from . import sigterm
 from .run import Run

@@ -6,14 +6,14 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
-from .._client_base import ClientBase
-from .._handler import Handler
-from .._hooks import around_job
-from .._tasks import is_failure
-from .._threads import Threads
+from .._client.base import ClientBase
+from .._client.hooks import around_job
+from .._runtime.tasks import is_failure
+from .._runtime.threads import Threads
 from ..holds import Hold
 from ..messages import END_SECONDS, Message
 from ..outcomes import Reject, Snooze, outcome_of
+from .handler import Handler
 from .loop_watch import LoopWatch
 
 logger: logging.Logger = logging.getLogger("mufakat")

@@ -23,9 +23,9 @@ from types import FrameType
 from typing import Any, Self
 from weakref import WeakSet, WeakValueDictionary
 
-from .._client_base import ClientBase, send_from_thread
+from .._client.base import ClientBase, send_from_thread
 from .._connection.calls import Calls
-from .._system_threads import original, start_thread
+from .._runtime.system_threads import original, start_thread
 from ..errors import MufakatError
 from ..messages import EXTENDED_MAX, Consumer, Message
 

@@ -16,14 +16,14 @@ from contextlib import ExitStack, closing, suppress
 from inspect import iscoroutinefunction
 from typing import Any
 
-from .._arguments import seconds
-from .._client_base import ClientBase
-from .._handler import Handler
+from .._client.base import ClientBase
 from .._locking.exiting import EXIT_CODE
-from .._threads import Threads
+from .._runtime.threads import Threads
+from .._values.arguments import seconds
 from ..errors import MufakatError
 from ..messages import Consumer
 from . import sigterm
+from .handler import Handler
 from .job_runner import JobRunner
 from .jobs import Jobs
 from .loop_watch import LoopWatch

@@ -21,7 +21,7 @@ from signal import SIG_DFL, SIGTERM
 from typing import Any, NoReturn, Protocol
 
 from .._locking import exiting
-from .._system_threads import original
+from .._runtime.system_threads import original
 
 #: The last requests of a listener get this time.
 REQUEUE_SECONDS = 1.0

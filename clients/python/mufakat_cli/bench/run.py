@@ -13,7 +13,7 @@ from time import perf_counter
 import click
 
 from mufakat import MufakatError, Refused
-from mufakat._client_base import ClientBase
+from mufakat._client.base import ClientBase
 
 from ..connection import TIMEOUT_SECONDS, to_command_error
 from ..errors import CommandFailed, NoCluster

@@ -11,7 +11,7 @@ from ..output import visible
 from .periods import Period
 
 if TYPE_CHECKING:
-    from mufakat._client_base import ClientBase
+    from mufakat._client.base import ClientBase
 
 #: Timeout for releasing the lock after Ctrl-C.
 RELEASE_SECONDS = 2.0

@@ -31,7 +31,7 @@ from .periods import period_of
 from .wait_graph import WaitGraph, deadlock
 
 if TYPE_CHECKING:
-    from mufakat._client_base import ClientBase
+    from mufakat._client.base import ClientBase
 
 #: The largest value of `--wait` that the cluster allows.
 WAIT_SECONDS_MAX = 3600.0

@@ -14,7 +14,7 @@ import click
 from ..values import UNIT_SECONDS, duration_seconds
 
 if TYPE_CHECKING:
-    from mufakat._client_base import ClientBase
+    from mufakat._client.base import ClientBase
 
 #: The periods that follow the calendar, and the format of their names for `strftime`.
 FORMATS = {"hour": "%Y-%m-%dT%HZ", "day": "%Y-%m-%d", "week": "%G-W%V", "month": "%Y-%m"}

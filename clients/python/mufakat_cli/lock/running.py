@@ -15,7 +15,7 @@ import signal
 from collections.abc import Sequence
 
 from mufakat import AlreadyDone, Held, Lock, LockLost, LockTimeout, MufakatError
-from mufakat._client_base import ClientBase
+from mufakat._client.base import ClientBase
 from mufakat.locks import lost_error
 
 from ..advice import suggest

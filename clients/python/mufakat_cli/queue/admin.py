@@ -186,7 +186,7 @@ def resume_command(cluster: Cluster, queue: str, group: str | None) -> None:
 def _sweep(cluster: Cluster, operation: str, **fields: Any) -> dict[str, Any]:
     """Runs a redrive, purge or delete to its end. Shows the progress in a terminal."""
     # Imported late, so that `--help` stays fast.
-    from mufakat._sweeps import sweep
+    from mufakat._queueing.sweeps import sweep
 
     body = {name: value for name, value in fields.items() if value is not None}
     is_shown = False

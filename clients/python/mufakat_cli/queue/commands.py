@@ -170,8 +170,8 @@ def _send_lines(
         key: the idempotency key of the whole input.
     """
     # Imported late, so that `--help` stays fast.
-    from mufakat._arguments import key_of
-    from mufakat._values import batches
+    from mufakat._values.arguments import key_of
+    from mufakat._values.forms import batches
 
     try:
         # The hash leaves room for the batch's position within the maximum length of a key.

@@ -11,8 +11,8 @@ from ..connection import PAGE_MAX
 from .limits import is_held_back, is_stopped
 
 if TYPE_CHECKING:
-    from mufakat._client_base import ClientBase
-    from mufakat._source import Source
+    from mufakat._client.base import ClientBase
+    from mufakat._consuming.source import Source
 
 
 def with_set_options(command: Callable[..., None]) -> Callable[..., None]:

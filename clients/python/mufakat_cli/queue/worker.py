@@ -24,7 +24,7 @@ from typing import Any
 import click
 
 from mufakat import Hold, Message, Overloaded, Queue, Queues, Refused, Unavailable
-from mufakat._client_base import ClientBase
+from mufakat._client.base import ClientBase
 from mufakat._working.jobs import Jobs
 from mufakat.messages import END_SECONDS, EXTENDED_SHARE, RETRY, Source
 

@@ -12,7 +12,7 @@ from math import inf
 from msgspec import Struct
 
 from mufakat import VersionMismatch
-from mufakat._clock import now_s
+from mufakat._runtime.clock import now_s
 
 from ...errors import CommandFailed
 from ..generator import OperationFailed

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
-from mufakat._clock import now_s
+from mufakat._runtime.clock import now_s
 
 from ..generator import OperationFailed
 from ..sender import Sender

@@ -6,7 +6,7 @@ from itertools import count
 from msgspec import Struct
 
 from mufakat import Refused
-from mufakat._clock import now_s
+from mufakat._runtime.clock import now_s
 
 from ...advice import suggest
 from ...errors import CommandFailed

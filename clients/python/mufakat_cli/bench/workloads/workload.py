@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from mufakat import MufakatError
-from mufakat._clock import now_s
+from mufakat._runtime.clock import now_s
 
 from ..sender import RequestFailed, Sender
 

@@ -1,0 +1,1 @@
+"""The state that the locks, queues and caches of one client share."""

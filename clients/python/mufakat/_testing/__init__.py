@@ -1,0 +1,1 @@
+"""The parts of `mufakat.testing`."""
