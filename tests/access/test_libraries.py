@@ -76,6 +76,18 @@ async def test_cached_function_runs_uncached_only_if_it_needs_a_foreign_key_tag(
         assert await generated.invalidate("generated")
 
 
+async def test_token_that_covers_only_the_written_keys_can_invalidate_them(site):
+    async def load(owner: str, is_draft: bool): ...
+
+    async with mufakat.connect(site.url, token=LIMITED.secret) as client:
+        flagged = client.cache().cached(key=SECOND + "flagged:{owner}:{is_draft}", required=True)(load)
+        owned = client.cache().cached(key="{owner}" + SECOND[1:] + "owned", ignore=["is_draft"], required=True)(load)
+
+        for function in flagged, owned:
+            await function(SECOND[0], True)
+            assert [True, False] == [await function.invalidate(SECOND[0], True) for _ in range(2)]
+
+
 async def test_foreign_tag_is_reported_and_does_not_turn_the_cache_off(site, caplog):
     async def load(key):
         return 1

@@ -11,7 +11,7 @@ from aiohttp import ClientSession, hdrs, web
 from click.testing import CliRunner, Result
 
 import mufakat
-from mufakat._caching import call_keys, claims
+from mufakat._caching import claims, uncached
 from mufakat._connection import breaker
 from mufakat._connection.websocket import WebSocketLink
 from mufakat_cli.commands import DATA
@@ -29,7 +29,7 @@ def unclaimed_templates() -> None:
     """Lets each test use the key templates and get the warnings of `cached` as a new process would."""
     claims._claims.clear()
     claims._kept.clear()
-    call_keys._warn.cache_clear()
+    uncached.warn.cache_clear()
 
 
 @pytest.fixture(scope="package")

@@ -1,7 +1,9 @@
-"""Tests that the key "7" invalidates the values of all functions with `key="{id}"`, which share no values."""
+"""Tests that a key, a tag and a function's `invalidate` reach each result that they must, and no other data."""
 
 import asyncio
 from collections import Counter
+from decimal import Decimal
+from typing import Literal, Protocol, TypedDict
 
 import pytest
 
@@ -68,7 +70,7 @@ async def test_another_client_invalidates_all_functions_through_the_plain_key(mk
 def test_delete_invalidates_a_blocking_function(node, key, long_breaker_timeouts):
     prices = [100, 200]
     with mufakat.sync.connect(node) as client:
-        load = client.cache().cached(key="{id}", ttl=3600)(lambda id: prices.pop(0))
+        load = client.cache().cached(key="{id}", ignore=["prices"], ttl=3600)(lambda id: prices.pop(0))
 
         assert [100, 100, True, 200, 200] == [load(key), load(key), client.cache().delete(key), load(key), load(key)]
 
@@ -127,7 +129,7 @@ async def test_value_that_cannot_get_its_key_tag_is_not_cached(other, key, caplo
 async def test_written_key_invalidates_the_ambiguous_calls(other, key, how):
     cache, runs = other.cache(prefix=key), []
 
-    @cache.cached(key="file:{owner}:{path}", required=True)
+    @cache.cached(key="file:{owner}:{path}", ignore=["runs"], required=True)
     async def read(owner: str, path: str) -> str:
         runs.append(owner)
         return owner
@@ -226,7 +228,7 @@ WRITES = {
 async def test_values_that_were_computed_before_the_writes_of_another_task_are_not_cached(other, key, write):
     prices, has_read = [100], asyncio.Queue()
 
-    @other.cache().cached(key="{id}", required=True)
+    @other.cache().cached(key="{id}", ignore=["prices", "has_read"], required=True)
     async def load(id):
         price = prices[-1]
         if len(prices) < 3:
@@ -250,7 +252,7 @@ async def test_values_that_were_computed_before_the_writes_of_another_task_are_n
 async def test_function_that_always_writes_the_plain_key_is_cached_by_its_second_run(other, key, write):
     runs = []
 
-    @other.cache().cached(key="{id}", required=True)
+    @other.cache().cached(key="{id}", ignore=["runs", "other"], required=True)
     async def load(id):
         runs.append(await WRITES[write](other.cache(), id))
         return len(runs)
@@ -260,7 +262,7 @@ async def test_function_that_always_writes_the_plain_key_is_cached_by_its_second
 
 def test_blocking_function_that_always_writes_the_plain_key_is_cached(node, key, long_breaker_timeouts):
     with mufakat.sync.connect(node) as client:
-        load = client.cache().cached(key="{id}", required=True)(lambda id: client.cache().incr(id))
+        load = client.cache().cached(key="{id}", ignore=["client"], required=True)(lambda id: client.cache().incr(id))
 
         assert [2, 2] == [load(key), load(key)]
 
@@ -289,3 +291,68 @@ async def test_argument_that_is_not_a_valid_key_is_cached(shop, id):
     assert [(100, 101)] * 2 == [await shop.both(id), await shop.both(id)]
     assert {"net": 1, "gross": 1} == shop.calls
     assert [True, False] == [await shop.net.invalidate(id), await shop.net.invalidate(id)]
+
+
+async def test_argument_with_a_separator_does_not_delete_other_data(other, key):
+    cache = other.cache(prefix=key)
+    await cache.put("user:7:session", "kept")
+
+    assert not await cache.cached(key="user:{id}")(lambda id: id).invalidate("7:session")
+    assert "kept" == await cache.get("user:7:session")
+
+
+@pytest.mark.parametrize("template", [None, "postage:{weight}", "{weight}"])
+async def test_equal_argument_rejects_a_running_fill(other, key, template):
+    prices = [1]
+
+    @other.cache(prefix=key * (template != "{weight}")).cached(
+        key=template, ignore=["prices", "postage"], required=True
+    )
+    async def postage(weight) -> int:
+        price = prices[-1]
+        if price == 1:
+            prices.append(2)
+            await postage.invalidate(int(weight))
+        return price
+
+    weight = Decimal(f"{abs(hash(key))}.0")
+
+    assert [2, 2] == [await postage(weight), await postage(weight)]
+
+
+class Filters(TypedDict):
+    size: str
+
+
+class Sized(Protocol):
+    size: str
+
+
+type Id = int
+
+
+@pytest.mark.parametrize("template", [None, ":{a}"])
+@pytest.mark.parametrize(
+    ("annotation", "allowed", "refused"),
+    [
+        (int, [1, True], ["1", 1.0, None]),
+        ("Id | None", [1, None], ["1"]),
+        (float, [1, 1.5], [Decimal(1)]),
+        (list[int], [[1]], [(1,)]),
+        (Literal["a"], ["a"], [1]),
+        (Filters | Sized, [{}, 1], []),
+        ("Unknown", [1, "1"], []),
+    ],
+)
+async def test_invalidate_refuses_a_type_that_contradicts_the_annotation(
+    other, key, template, annotation, allowed, refused
+):
+    async def function(a): ...
+
+    function.__annotations__ = {"a": annotation}
+    load = other.cache(prefix=key).cached(key=template)(function)
+
+    assert not any([await load.invalidate(each) for each in allowed])
+    for each in refused:
+        with pytest.raises(TypeError, match=f"got a `{type(each).__name__}` for `a`, which is annotated as"):
+            await load.invalidate(each)

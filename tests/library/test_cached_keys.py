@@ -1,7 +1,8 @@
-"""Tests the keys of `cached`: different calls never share a key, and ordinary keys stay as the program wrote them."""
+"""Tests the keys of `cached`: different calls never share a key, and plain keys stay as the program wrote them."""
 
+import ast
 import asyncio
-import multiprocessing
+import builtins
 import os
 import re
 import subprocess
@@ -10,21 +11,23 @@ import threading
 import tracemalloc
 from collections import OrderedDict, deque
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import StrEnum
 from functools import cache, partial, update_wrapper, wraps
 from io import StringIO
 from pathlib import PurePosixPath
 from types import MappingProxyType, SimpleNamespace
-from typing import Annotated, Any, NewType
+from typing import Annotated, Any, NamedTuple, NewType
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import msgspec
+import pydantic
 import pytest
 
 import mufakat.sync
-from mufakat._caching import call_keys, claims, identities
+from mufakat._caching import claims, identities, uncached
 from mufakat._caching.call_keys import CallKeys
 
 GENERATED = "generated"
@@ -45,8 +48,50 @@ class Secret:
         return self.text
 
 
-class Row:
-    """The text of each instance has its address."""
+@dataclass(slots=True)
+class Slotted:
+    text: str
+
+
+class Extended(Slotted):
+    __slots__ = ("more",)
+
+    def __init__(self, more):
+        self.text, self.more = "", more
+
+
+@dataclass
+class Table(dict):
+    """Its items are no attributes."""
+
+
+class Point(msgspec.Struct, kw_only=True):
+    x: Any = 0
+
+
+class Pair(NamedTuple):
+    a: Any
+    b: Any
+
+
+class Model(pydantic.BaseModel, extra="allow"):
+    at: Any = None
+    _tenant: str = ""
+
+    def of(self, tenant):
+        self._tenant = tenant
+        return self
+
+
+@dataclass
+class Shop:
+    tenant: int
+
+    def __call__(self, a):
+        return self.tenant
+
+    def total(self, a):
+        return self.tenant
 
 
 class Timed:
@@ -87,35 +132,19 @@ def threads(node, long_breaker_timeouts):
 # Generated keys
 
 
-def made_with(decorator: Any, tenant: str) -> type:
-    @dataclass(frozen=True)
-    class Repository:
-        table = decorator(lambda self: tenant)
-
-    Repository.kind = decorator.__name__
-    return Repository
-
-
 def different_values() -> list[Any]:
     noon = datetime(2026, 1, 2, 12)
+    zones = UTC, ZoneInfo("UTC"), timezone(timedelta(), "Z"), pydantic.TypeAdapter(datetime).validate_python(0).tzinfo
     return [
         *(None, "None", 1, "1", 1.0, "1.0", True, "True", b"1", bytearray(b"1"), 1j, Decimal(1), Decimal("1.0")),
-        *(0.0, -0.0, "\ud800", "a','b", ("a", "b"), [1], ["1"], "[1]", (1,), {1}, frozenset({1}), deque([1]), [[1]]),
-        *({"a": 1, "b": 2}, {"b": 2, "a": 1}, OrderedDict(a=1, b=2), {"a": "b"}, ["a", "b"], range(1), ...),
-        *(Colour.RED, "red", Colour, int, len, price, os, lambda: 1, lambda: 2, Secret("a"), Secret("b")),
-        *(noon, noon.date(), noon.replace(fold=1), noon.replace(tzinfo=UTC), noon.replace(tzinfo=ZoneInfo("UTC"))),
-        *(UUID(int=1), PurePosixPath("a"), PurePosixPath("b"), re.compile("a"), re.compile("a", re.IGNORECASE)),
-        *(type("Made", (), {"tenant": tenant})() for tenant in "ab"),
-        *(type("Made", (), {"_tenant": tenant})() for tenant in "ab"),
-        *(made_with(each, tenant)() for each in (lambda f: f, property, classmethod) for tenant in ("a", "b")),
-        *(
-            MappingProxyType({"a": "b"}),
-            {"a": "b"}.keys(),
-            {"a": "b"}.items(),
-            {"b": "a"}.values(),
-            list[int],
-            list[str],
-        ),
+        *(0.0, -0.0, "\ud800", "a','b", ("a", "b"), [1], ["1"], "[1]", (1,), {1}, frozenset({1}), [[1]]),
+        *({"a": 1, "b": 2}, {"b": 2, "a": 1}, {"a": "b"}, ["a", "b"], Pair("a", "b"), Pair("a", "c")),
+        *([builtins.frozendict(a="b")] if sys.version_info >= (3, 15) else []),
+        *(Colour.RED, "red", Colour, int, len, price, os, Secret("a"), Secret("b"), Slotted("a"), Slotted("b")),
+        *(Extended(1), Extended(2), Point(), Point(x=1), Point(x=1.0)),
+        *(Model(), Model(at=None), Model(at=1), Model(extra=1), Model().of("a"), Model().of("b")),
+        *(noon, noon.date(), noon.time(), noon.replace(fold=1), *(noon.replace(tzinfo=each) for each in zones)),
+        *(timedelta(1), UUID(int=1), PurePosixPath("a"), PurePosixPath("b")),
         *(["a" * 2_000], ["a" * 2_000 + "b"], b"a" * 2_000, [b"a" * 2_000]),
     ]
 
@@ -130,29 +159,60 @@ def test_different_values_have_different_keys_and_equal_values_have_one(template
     assert names == [name_of(keys, b=2, a=each) for each in different_values()]
 
 
-@pytest.mark.long
-def test_large_arrays_are_identified_by_all_their_numbers():
-    numpy = pytest.importorskip("numpy")
-    zeros, keys = numpy.zeros(10_000), keys_of(price)
-    changed = zeros.copy()
-    changed[5_000] = 1
+def unlisted_values() -> list[Any]:
+    @dataclass
+    class Local: ...
 
-    names = [name_of(keys, each) for each in (zeros, changed, zeros.reshape(2, -1), zeros.view("int64"))]
+    class Proxy:
+        def __getattribute__(self, name):
+            raise AssertionError("A proxy runs code for each attribute.")
 
-    assert [4, names[0]] == [len({*names} - {None}), name_of(keys, zeros.copy())]
-
-
-def test_call_is_uncached_if_an_argument_has_no_value(caplog, monkeypatch):
-    monkeypatch.setattr(identities, "OBJECTS_MAX", 100)
-    keys, loop, numbers = keys_of(price), [], iter([1])
+    loop, deep = [], []
     loop.append(loop)
-    many = [[each] for each in range(101)]
+    for _ in range(sys.getrecursionlimit()):
+        deep = [deep]
+    return [
+        *(object(), threading.Lock(), [StringIO()], iter([1]), SimpleNamespace(), Proxy(), Point(x=object())),
+        *(
+            OrderedDict(),
+            deque(),
+            MappingProxyType({}),
+            Table(),
+            type("Text", (str,), {})(),
+            Model(at=re.compile("")),
+        ),
+        *(lambda: 1, cache(price), partial(price), Secret("").reveal, {}.get, Local, Local(), StrEnum("E", "A").A),
+        *(loop, deep, [[each] for each in range(identities.OBJECTS_MAX)]),
+    ]
 
-    for value in object(), threading.Lock(), [StringIO()], numbers, loop, many, cache(lambda: 1):
+
+@pytest.mark.parametrize("template", [None, "price:{a}"])
+def test_any_other_value_runs_uncached_with_one_warning(caplog, monkeypatch, template):
+    monkeypatch.setattr(identities, "OBJECTS_MAX", 5_000)
+    keys = keys_of(price, template, ignore=["b"])
+
+    for value in unlisted_values():
+        uncached.warn.cache_clear()
         caplog.clear()
         assert [None, None] == [name_of(keys, value), name_of(keys, value)]
-        assert ["`a` cannot be identified" in each and "`ignore`" in each for each in caplog.messages] == [True]
-    assert [[1], GENERATED] == [[*numbers], shown(keys_of(price, ignore=["a"]), object())]
+        assert [True] == ["but `a` has " in each and "price:{a.id}" in each for each in caplog.messages]
+
+
+@pytest.mark.parametrize("template", [None, "report:{user}:{year:04}"])
+def test_each_advice_of_the_warning_caches_the_call(caplog, template):
+    shop, user = SimpleNamespace(id=1), SimpleNamespace(id=2)
+
+    def report(user, year):
+        return shop
+
+    assert name_of(keys_of(report, template), user, 2026) is None
+
+    key, ignore = (
+        ast.literal_eval(re.search(f"{name}=(.*?)\\.( |$)", caplog.text, re.M)[1]) for name in ("key", "ignore")
+    )
+    assert key.endswith(":{user.id}:{year:04}:{shop.id}" if template else ":{user.id}:{year}:{shop.id}")
+    assert name_of(keys_of(report, key), user, 2026).endswith(":2:2026:1")
+    assert (["shop"] if template else ["user", "shop"]) == ignore
 
 
 def test_shared_parts_are_visited_once():
@@ -183,13 +243,6 @@ def test_omitted_argument_with_a_marker_as_its_default_is_cached():
     assert name_of(keys, 1) != name_of(keys, 1, "omitted")
 
 
-def test_query_of_django_is_not_run_to_identify_it(caplog):
-    queries = pytest.importorskip("django.db.models.query")
-
-    assert shown(keys_of(price), queries.QuerySet()) is None
-    assert "would have to run its query" in caplog.text
-
-
 def test_wrong_order_of_decorators_is_explained(caplog):
     with pytest.raises(TypeError, match=r"not a classmethod\. Put it below"):
         keys_of(classmethod(price))
@@ -201,33 +254,45 @@ def wrapped(function):
     return wraps(function)(lambda *args, **options: function(*args, **options))
 
 
+def invoices(db, customer=None, year=2026): ...
+
+
+@pytest.mark.parametrize("template", [None, "invoices:{customer}:{year}"])
 @pytest.mark.parametrize(
     "function",
     [
-        wrapped(lambda db, customer, year=2026: None),
-        wrapped(lambda db, *customers: None),
-        wrapped(lambda customer, db=None: None),
-        wraps(lambda db, customer: None)(lambda customer, year: None),
+        wraps(invoices)(lambda *args: invoices("db", *args)),
+        wraps(invoices)(partial(invoices, "db")),
+        cache(wraps(invoices)(partial(invoices, "db"))),
+        wrapped(wraps(invoices)(partial(invoices, "db"))),
     ],
 )
-def test_ignored_position_that_another_decorator_may_shift_is_refused(function):
-    with pytest.raises(ValueError, match=r"Put `cached` below that decorator, or make `db` keyword-only"):
-        keys_of(function, ignore=["db"])
+def test_argument_that_a_wrapper_moves_is_not_ignored(function, template):
+    first, second = (name_of(keys_of(function, template, ignore=["db"]), each) for each in ("ann", "ben"))
+
+    assert first is None or first != second
 
 
-def test_ignored_parameter_that_cannot_shift_is_accepted():
+def test_decorated_function_may_ignore_a_keyword_and_self():
     class Shop:
         @wrapped
         def load(self, customer, year=2026): ...
 
     for keys, call in (
-        (keys_of(wrapped(lambda db, a, *, year=2026: None), ignore=["db"]), lambda db, a: ((db, a), {})),
         (keys_of(wrapped(lambda a, year=2026, *, db: None), ignore=["db"]), lambda db, a: ((a,), {"db": db})),
-        (keys_of(cache(lambda db, a, year=2026: None), ignore=["db"]), lambda db, a: ((db, a), {})),
         (keys_of(Shop.load, ignore=["self"]), lambda db, a: ((db, a), {})),
     ):
         first, same, second = (keys.key_of(*call(object(), a)).name for a in (1, 1, 2))
         assert first == same != second
+
+
+@pytest.mark.parametrize("decorate", [wrapped, cache, Timed, lambda function: guarded(function, threading.Lock())])
+def test_decorators_that_are_ignored_leave_the_written_key(decorate, caplog):
+    function, template = decorate(invoices), "invoices:{customer}:{year}"
+
+    assert name_of(keys_of(function, template, ignore=["db"]), object(), "ann") is None
+    assert "ignore=['db', '@decorators']" in caplog.text
+    assert "invoices:ann:2026" == name_of(keys_of(function, template, ignore=["db", "@decorators"]), object(), "ann")
 
 
 @pytest.mark.parametrize("template", [None, "price:{item}:{currency}"])
@@ -248,22 +313,16 @@ def test_default_that_another_decorator_replaces_is_not_assumed(threads, key, te
     assert ["EUR", ["EUR", "USD", "EUR"]] == [cost(1), runs]
 
 
-def test_what_a_wrapper_hides_counts_as_an_argument():
-    def scaled(factor):
-        return wraps(price)(lambda *args, by=factor: by * price(*args))
+def test_callable_with_hidden_state_runs_uncached():
+    named = Timed(price)
+    del named.__wrapped__
 
-    def method(number):
-        return cache(Secret(number).__eq__)
+    assert [None] * 3 == [name_of(keys_of(each), 7) for each in ({7: 1}.get, named, Timed(price))]
 
-    def timed_method(number):
-        return Timed(Secret(number).reveal)
 
-    def timed_partial(number):
-        return Timed(update_wrapper(partial(price, b=number), price))
-
-    for make in (scaled, method, timed_method, timed_partial):
-        first, same, second = (name_of(keys_of(make(each)), 1) for each in (1, 1, 2))
-        assert first == same != second
+def test_object_of_a_decorated_method_is_not_ignored_with_the_decorators():
+    for decorate in cache, Timed, wrapped:
+        assert name_of(keys_of(decorate(Secret("ann").reveal), ignore=["@decorators"]), 1) is None
 
 
 async def test_cached_needs_no_parentheses(other, threads, key):
@@ -289,18 +348,20 @@ async def test_result_is_not_stored_if_the_function_changes_its_argument(other, 
     for call in [awaited, partial(asyncio.to_thread, blocking)] * 2:
         jobs = [1, 2]
         assert [2, [1]] == [await call(jobs), jobs]
-    assert [True, True] == ["changed during the call" in each for each in caplog.messages]
+    assert [True, True] == [
+        "`jobs` changed during the call" in each and "ignore=['jobs']" in each for each in caplog.messages
+    ]
 
 
 async def test_result_is_not_stored_if_another_task_changes_an_argument(other, key):
     @other.cache(prefix=key).cached(required=True)
     async def currency(shop):
-        return shop.currency
+        return shop.text
 
-    shop = SimpleNamespace(currency="EUR")
-    asyncio.get_running_loop().call_soon(setattr, shop, "currency", "IDR")
+    shop = Slotted("EUR")
+    asyncio.get_running_loop().call_soon(setattr, shop, "text", "IDR")
 
-    assert ["IDR", "EUR"] == [await currency(shop), await currency(SimpleNamespace(currency="EUR"))]
+    assert ["IDR", "EUR"] == [await currency(shop), await currency(Slotted("EUR"))]
 
 
 def test_all_that_a_function_carries_counts_as_an_argument():
@@ -322,32 +383,9 @@ def test_all_that_a_function_carries_counts_as_an_argument():
 
         return load
 
-    @dataclass
-    class Shop:
-        tenant: int
-
-        def __call__(self, a):
-            return self.tenant
-
-    class Scaled:
-        def __init__(self, factor):
-            self.function, self.factor = price, factor
-            update_wrapper(self, price)
-
-        def __call__(self, a):
-            return self.factor * self.function(a)
-
-    makers = [
-        closure,
-        scaled,
-        Scaled,
-        branch,
-        Shop,
-        lambda n: Shop(n + 2).__call__,
-        lambda n: partial(price, b=n + 3),
-    ]
-    makers += [lambda n: partial(price, n + 5), lambda n: lambda a, factor=n: a, lambda n: closure(closure(n))]
-    makers += [lambda n: {7: n}.get]
+    makers = [closure, scaled, branch, Shop, lambda n: Shop(n + 2).total]
+    makers += [lambda n: partial(price, b=n + 3), lambda n: partial(price, n + 5), lambda n: lambda a, factor=n: a]
+    makers += [lambda n: wraps(price)(lambda *args, by=n: by * price(*args))]
     names, again = ([name_of(keys_of(make(n)), 7) for make in makers for n in (0, 1)] for _ in range(2))
 
     assert [len(names), names] == [len({*names} - {None}), again]
@@ -367,11 +405,11 @@ async def test_recursive_closure_is_cached(other, key):
 @pytest.mark.long
 def test_key_is_the_same_in_each_process_and_names_a_script_after_its_file(tmp_path):
     (tmp_path / "shop.py").write_text(
-        "import enum, pathlib, types\n"
+        "import dataclasses, pathlib\n"
         "from mufakat._caching.call_keys import CallKeys\n"
-        "class Words(frozenset): ...\n"
+        "@dataclasses.dataclass\nclass Box: a: set\n"
         "def load(a): return a in {'x', 'y', 'z'}\n"
-        "value = [set('abcdef'), Words('abcdef'), types.SimpleNamespace(a={pathlib.Path('a')}), lambda: 1]\n"
+        "value = [set('abcdef'), Box({*map(pathlib.Path, 'abcdef')}), load]\n"
         "print(CallKeys(load, None, (), (), prefix='').key_of((value,), {}).name)\n"
     )
     run = partial(subprocess.check_output, [sys.executable, tmp_path / "shop.py"], text=True)
@@ -427,7 +465,7 @@ def test_key_of_a_call(template, args, expected):
 
 
 @pytest.mark.parametrize(
-    ("annotation", "ordinary", "ambiguous"),
+    ("annotation", "plain", "other"),
     [
         (str, "7", 7),
         ("int | None", 7, "7"),
@@ -439,12 +477,12 @@ def test_key_of_a_call(template, args, expected):
         (Colour, Colour.RED, "red"),
     ],
 )
-def test_annotation_decides_which_type_has_the_written_key(annotation, ordinary, ambiguous):
+def test_annotation_decides_which_type_has_the_written_key(annotation, plain, other):
     def load(a: annotation): ...
 
     keys = keys_of(load, "user:{a}")
 
-    assert [f"user:{ordinary}", GENERATED] == [shown(keys, ordinary), shown(keys, ambiguous)]
+    assert [f"user:{plain}", GENERATED] == [shown(keys, plain), shown(keys, other)]
 
 
 @pytest.mark.parametrize(("prefix", "template"), [("", "{0}:{{id}}"), ("{0}:", "{{id}}")], ids=["text", "prefix"])
@@ -517,106 +555,53 @@ def decorated(tenant):
     return wraps(load)(lambda a: (tenant, load(a)))
 
 
-def name_in_new_process(function, **options):
-    claims._claims.clear()
-    return name_of(keys_of(function, "report:{a}", **options), 7)
+def guarded(function, tenant):
+    return wraps(function)(lambda *args: (tenant, function(*args)))
 
 
-@pytest.mark.parametrize("define", [closure, decorated])
-def test_closure_has_the_written_key_only_if_its_variables_are_named_or_ignored(define):
+def test_closure_has_the_written_key_only_if_its_variables_are_named_or_ignored():
     for name in ("ann", "ben"):
         tenant = {"name": name}
-        assert f"of:{name}:7" == shown(keys_of(define(tenant), "of:{tenant[name]}:{a}"), 7)
-        assert "any:7" == shown(keys_of(define(tenant), "any:{a}", ignore=["tenant"]), 7)
-        assert GENERATED == shown(keys_of(define(tenant), "report:{a}"), 7)
+        assert f"of:{name}:7" == shown(keys_of(closure(tenant), "of:{tenant[name]}:{a}"), 7)
+        assert "any:7" == shown(keys_of(closure(tenant), "any:{a}", ignore=["tenant"]), 7)
+        assert GENERATED == shown(keys_of(closure(tenant), "report:{a}"), 7)
 
 
+@pytest.mark.parametrize("template", [None, "report:{a}"])
 @pytest.mark.parametrize("define", [closure, decorated])
-def test_processes_share_results_if_they_capture_equal_values(define, caplog):
-    values = ["ann", "ben", None, Secret("ann"), Secret("ben"), price, Secret, os]
+def test_captured_variable_follows_the_rule_of_an_argument(define, template):
+    first, second = ([name_of(keys_of(define(each), template), 7) for each in different_values()] for _ in range(2))
 
-    first, second = ([name_in_new_process(define(each)) for each in values] for _ in range(2))
-
-    assert first == second and len({*first} - {None}) == len(values)
-    assert not caplog.records
+    assert first == second and len({*first} - {None}) == len(first)
+    assert {None} == {name_of(keys_of(define(each), template), 7) for each in unlisted_values()[:-1]}
 
 
+@pytest.mark.parametrize("template", [None, "report:{a}"])
 @pytest.mark.parametrize("define", [closure, decorated])
-@pytest.mark.parametrize("create", [dict, list, threading.Lock, lambda: closure("ann"), lambda: Secret("").__eq__])
-def test_results_are_private_to_a_process_that_captures_an_object(define, create, caplog):
-    call_keys._warn_private.cache_clear()
-    tenant = create()
+def test_change_inside_a_captured_value_counts(define, template):
+    context, names = {}, []
+    keys = keys_of(define(context), template)
 
-    first, second = (name_in_new_process(define(tenant)) for _ in range(2))
-
-    assert None is not first != second
-    assert second == name_of(keys_of(define(tenant), "report:{a}"), 7), "a new definition with the same object"
-    assert ["tenant"] == re.findall(r"captures `(\w+)`.*list it in `ignore`", caplog.text)
-    assert second != name_of(keys_of(define(create()), "report:{a}"), 7)
-
-
-@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
-def test_forked_child_has_its_own_private_results():
-    keys = keys_of(closure({}), "report:{a}")
-    context = multiprocessing.get_context("fork")
-    names = context.SimpleQueue()
-
-    for _ in range(2):
-        child = context.Process(target=lambda: names.put(name_of(keys, 7)))
-        child.start()
-        child.join()
-
-    assert 3 == len({names.get(), names.get(), name_of(keys, 7)} - {None})
-
-
-@pytest.mark.parametrize("tenants", [("ann", "ben"), ({"name": "ann"}, {"name": "ben"})], ids=["text", "dict"])
-@pytest.mark.parametrize("is_assigned_first", [True, False])
-def test_variable_that_is_assigned_after_the_definition_counts(tenants, is_assigned_first):
-    if is_assigned_first:
-        tenant = tenants[0]
-    keys, names = keys_of(lambda a: tenant, "report:{a}"), []
-
-    for tenant in tenants * 2:  # noqa: B007 - the closure reads it
+    for context["tenant"] in ("ann", "ben") * 2:
         names.append(name_of(keys, 7))
 
     assert names[:2] == names[2:] and 2 == len({*names} - {None})
 
 
-def test_counter_that_the_function_assigns_does_not_change_its_key():
-    calls = 0
+@pytest.mark.parametrize("is_assigned_first", [True, False])
+def test_variable_that_is_assigned_after_the_definition_counts(is_assigned_first):
+    if is_assigned_first:
+        tenant = "ann"
+    keys, names = keys_of(lambda a: tenant, "report:{a}"), []
 
-    def load(a):
-        nonlocal calls
-        calls += 1
+    for tenant in ("ann", "ben") * 2:  # noqa: B007 - the closure reads it
+        names.append(name_of(keys, 7))
 
-    keys = keys_of(load, "report:{a}")
-    before = name_of(keys, 7)
-    load(7)
-
-    assert None is not before == name_of(keys, 7)
+    assert names[:2] == names[2:] and 2 == len({*names} - {None})
 
 
-def test_variable_that_the_function_sets_to_a_default_counts():
-    tenant = "ann"
-
-    def load(a):
-        nonlocal tenant
-        tenant = tenant or "default"
-
-    keys = keys_of(load, "report:{a}")
-    before = name_of(keys, 7)
-    tenant = "ben"
-
-    assert 2 == len({before, name_of(keys, 7)} - {None})
-
-
-def guarded(function, tenant):
-    return wraps(function)(lambda a: (tenant, function(a)))
-
-
-@pytest.mark.parametrize("decorate", [Timed, partial(guarded, tenant="of the decorator")])
-def test_template_names_the_variable_of_the_function_and_not_of_a_decorator(decorate):
-    keys = [keys_of(decorate(closure(name)), "of:{tenant}:{a}").key_of((7,), {}) for name in ("ann", "ben")]
+def test_template_names_the_variable_of_the_function_and_not_of_a_decorator():
+    keys = [keys_of(guarded(closure(name), "other"), "of:{tenant}:{a}").key_of((7,), {}) for name in ("ann", "ben")]
 
     assert ["of:ann:7", "of:ben:7"] == [each.source.key for each in keys]
     assert keys[0].name != keys[1].name
@@ -631,60 +616,7 @@ def test_variable_of_a_decorator_counts_although_another_with_its_name_is_named_
     assert 2 == len(names - {None})
 
 
-def test_ignored_object_is_also_ignored_in_a_decorator():
-    tenant = threading.Lock()
-
-    assert "any:7" == shown(keys_of(guarded(closure(tenant), tenant), "any:{a}", ignore=["tenant"]), 7)
-
-
-def test_captured_proxy_is_not_asked_for_attributes():
-    class Proxy:
-        def __call__(self): ...
-
-        def __getattribute__(self, name):
-            raise RuntimeError("There is no request.")
-
-    assert GENERATED == shown(keys_of(closure(Proxy()), "report:{a}"), 7)
-
-
-@pytest.mark.parametrize("template", [None, "report:{a}"])
-def test_warning_does_not_advise_to_ignore_a_name_that_two_variables_have(template, caplog):
-    call_keys._warn_private.cache_clear()
-    name_of(keys_of(guarded(closure("ann"), threading.Lock()), template), 7)
-
-    assert "put `cached` below that decorator" in caplog.text and "`ignore`" not in caplog.text
-
-
-def test_template_accepts_a_method_behind_lru_cache():
-    first, second = (name_in_new_process(cache(Secret(each).reveal)) for each in ("ann", "ben"))
-
-    assert None is not first != second
-
-
-@pytest.mark.parametrize("new_id", [lambda: 7, Row], ids=["same-text", "other-text"])
-async def test_invalidation_reaches_the_private_results_of_another_process(other, key, new_id):
-    def start_process(rows):
-        claims._claims.clear()
-
-        @other.cache(prefix=key).cached(key=":{id}", required=True)
-        async def load(id) -> str:
-            return rows[7]
-
-        return load
-
-    rows = {7: "ann"}
-    first, second = start_process(rows), start_process({7: "ben"})
-    id, equal_id = new_id(), new_id()
-    assert ["ann", "ben"] == [await first(id), await second(equal_id)]
-    rows[7] = "anna"
-    assert "ann" == await first(id)
-
-    await second.invalidate(equal_id)
-
-    assert "anna" == await first(id)
-
-
-def test_key_that_two_templates_can_have_is_ambiguous():
+def test_key_that_two_templates_can_have_is_not_written():
     by_name, count = keys_of(lambda a: 1, "user:{a}"), keys_of(lambda: 2, "user:count")
 
     def order(a: int): ...

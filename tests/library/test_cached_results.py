@@ -201,7 +201,7 @@ async def test_hit_does_not_compute_a_default_again(other, key):
     class Rates(pydantic.BaseModel):
         fetched: date = pydantic.Field(default_factory=lambda: days[-1])
 
-    @other.cache().cached(key=key, required=True)
+    @other.cache().cached(key=key, ignore=["Rates"], required=True)
     async def load() -> Rates:
         return Rates()
 
@@ -212,7 +212,8 @@ async def test_hit_does_not_compute_a_default_again(other, key):
 
 
 async def test_warning_names_the_part_that_would_change(other, key, caplog):
-    await other.cache().cached(key=key + "{number}")(returning("dict", {"rows": [{"day": DAY}]}, []))(1)
+    function = returning("dict", {"rows": [{"day": DAY}]}, [])
+    await other.cache().cached(key=key + "{number}", ignore=["runs"])(function)(1)
 
     assert "`date` would become `str`" in caplog.text
 
@@ -220,26 +221,26 @@ async def test_warning_names_the_part_that_would_change(other, key, caplog):
 async def test_mismatch_raises_no_error(other, key):
     for annotation, result in ("User", None), ("Row", {"id": 1, "extra": 2}):
         function = returning(annotation, result, [])
+        decorate = other.cache().cached(key=key + annotation + "{number}", ignore=["runs"], required=True)
 
-        assert await other.cache().cached(key=key + annotation + "{number}", required=True)(function)(1) == result
+        assert await decorate(function)(1) == result
 
 
 async def test_model_keeps_its_unset_fields_also_through_a_partial_function(other, key):
     runs = []
-    cached = other.cache().cached(key=key, ignore=["number"])(partial(returning("Item", Item(n=1), runs), 1))
+    cached = other.cache().cached(key=key, ignore=["number", "runs"])(partial(returning("Item", Item(n=1), runs), 1))
 
     assert [(await cached()).model_fields_set, (await cached()).model_fields_set, runs] == [{"number"}] * 2 + [[1]]
 
 
-@pytest.mark.parametrize("template", [None, "balance:{self}"])
-async def test_object_without_a_text_of_its_own_is_identified_by_its_attributes(other, key, template):
+async def test_object_is_identified_by_the_attribute_in_the_template(other, key):
     runs = []
 
     class Account:
         def __init__(self, number):
             self.number = number
 
-        @other.cache(prefix=key).cached(key=template, ignore=["runs"], required=True)
+        @other.cache(prefix=key).cached(key="balance:{self.number}", ignore=["runs"], required=True)
         async def balance(self):
             runs.append(self.number)
             return self.number
@@ -254,7 +255,7 @@ async def test_object_without_a_text_of_its_own_is_identified_by_its_attributes(
 async def test_tag_is_filled_and_also_kept_as_written(other, key):
     runs = []
     cache, tags = other.cache(prefix=key), ["tagged:{number}", "{shard}:x", "{", "{}"]
-    cached = cache.cached(key="{number}", tags=tags)(returning("int", 1, runs))
+    cached = cache.cached(key="{number}", ignore=["runs"], tags=tags)(returning("int", 1, runs))
 
     for tag, count in ("tagged:7", 1), *((each, 2) for each in tags):
         await cached(7), await cached(8)
@@ -264,7 +265,9 @@ async def test_tag_is_filled_and_also_kept_as_written(other, key):
 @pytest.mark.parametrize("tags", [["{number.missing}"], ["{number:0300}"], [f"{n}:{{number}}" for n in range(9)]])
 async def test_tags_that_cannot_be_stored_bypass_the_cache(other, key, caplog, tags):
     runs = []
-    cached = other.cache().cached(key="untagged:{number}", tags=tags, required=True)(returning("int", 1, runs))
+    cached = other.cache().cached(key="untagged:{number}", ignore=["runs"], tags=tags, required=True)(
+        returning("int", 1, runs)
+    )
 
     assert [await cached(7), await cached(7), runs, len(caplog.records)] == [1, 1, [7, 7], 1]
 

@@ -109,7 +109,7 @@ async def test_load_that_outlasts_its_lease_is_not_repeated(mk, key, caplog):
     """Regression: the value was computed repeatedly, although it could never be stored."""
     called = []
 
-    @mk.cache().cached(key=key, lease=0.1, required=True)
+    @mk.cache().cached(key=key, ignore=["called"], lease=0.1, required=True)
     async def load() -> int:
         called.append(1)
         await asyncio.sleep(0.3)

@@ -28,7 +28,8 @@ def crowd(function, prepare=None, **options) -> tuple[float, list]:
             clients = [await stack.enter_async_context(mufakat.connect(nodes.addresses)) for _ in range(CLIENTS)]
             await asyncio.gather(*(each.cache().get("connect") for each in clients))
             beside = prepare and await prepare(clients[0], nodes)
-            calls = [each.cache().cached(key="k", tags=["t"], **options)(function) for each in clients] * CALLERS_EACH
+            options.update(key="k", tags=["t"], ignore=function.__code__.co_freevars)
+            calls = [each.cache().cached(**options)(function) for each in clients] * CALLERS_EACH
             began = time.monotonic()
             outcomes = await asyncio.gather(*(each() for each in calls), return_exceptions=True)
             if beside:

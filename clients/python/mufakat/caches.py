@@ -9,15 +9,17 @@ from typing import Any, NamedTuple, Protocol, TypedDict, Unpack, cast, overload
 import msgspec
 
 from ._caching.cached_call import CachedCall, note_write
-from ._caching.call_keys import CallKey, CallKeys, Invalidation
+from ._caching.call_keys import CallKeys
+from ._caching.call_tags import Invalidation
 from ._caching.filling import LEASE_SECONDS_MAX as LEASE_SECONDS_MAX
 from ._caching.filling import Filling
 from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
-from ._caching.results import ResultType, result_type_of
+from ._caching.results import result_type_of
 from ._client.base import ClientBase
 from ._connection.subscription import Subscription
 from ._values.arguments import seconds, several, text
 from ._values.forms import as_stored, checked_batches, from_stored
+from .errors import Refused
 
 #: Maximum number of changes that a watcher buffers.
 WATCHED_MAX = 1_000
@@ -41,7 +43,11 @@ class CachedFunction[**Arguments, Result, Deleted](Protocol):
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Result: ...
 
     def invalidate(self, *args: Any, **options: Any) -> Deleted:
-        """Deletes the cached result for these arguments. Returns False if there was none."""
+        """Deletes the cached results of all calls with equal arguments. Returns False if there was none.
+
+        Raises:
+            TypeError: an argument of the key is missing, or its type contradicts its annotation.
+        """
 
 
 class _Method(Protocol):
@@ -292,21 +298,17 @@ class Cache:
             Exception: any error from `load`. The next caller may then compute the value.
             MufakatError: `required` is set, and the cache is unavailable or rejects the value.
         """
-        call = self._call_maker(ttl, lease, required)(CallKey(key, tags), result_type_of(load, type))
+        call = self._call_maker(ttl, tags, lease, required)(self._name(key), result_type_of(load, type))
         with call:
             return await Filling(self._client, call, lambda: load(key)).value()
 
     def _call_maker(
-        self, ttl: float | None, lease: float | None, required: bool
-    ) -> Callable[[CallKey, ResultType], CachedCall]:
+        self, ttl: float | None, tags: Sequence[str], lease: float | None, required: bool
+    ) -> Callable[..., CachedCall]:
         """Validates the options once for all calls of a cached function."""
-        common, lease = _option_fields(ttl, ()), _lease_of(lease)
-
-        def call_of(key: CallKey, result: ResultType) -> CachedCall:
-            fields = common | _option_fields(None, key.tags) if key.tags else common
-            return CachedCall(self._name(key.name), result, fields, lease, required, key.source)
-
-        return call_of
+        fields, lease = _option_fields(ttl, tags), _lease_of(lease)
+        ttl, tags = fields.get("ttl"), fields.get("tags", ())
+        return lambda name, result, source=None: CachedCall(name, result, ttl, lease, required, tags, source)
 
     @overload
     def cached[Method: AnyMethod](self, function: Method, /) -> Method: ...
@@ -338,45 +340,44 @@ class Cache:
             async def load_user(id: int) -> User: ...
 
         A miss returns the function's own result, and a hit returns an equal value of the same type. If that is not
-        possible, or if an argument cannot be identified by its value, the call runs uncached with a warning.
-        `await load_user.invalidate(7)` deletes one result. It needs no ignored arguments.
+        possible, the call runs uncached with a warning. It also does if an argument or a captured variable is not a
+        value, such as a number, a list or a dataclass. `await load_user.invalidate(7)` deletes the results of all
+        calls with equal arguments. It needs no ignored arguments.
 
         Args:
-            key: a `str.format` template, if other code uses the key too. "user:{id}" gives "user:7". It must name
-                each parameter that is not in `ignore`. By default, the key identifies the function, its arguments
-                and the variables that it captures.
+            key: a `str.format` template, such as "user:{user.id}". Give one if other code uses the key too, or if an
+                attribute identifies an object. It must name each parameter that is not in `ignore`.
             ignore: the parameters and captured variables on which the result does not depend, such as a connection.
+                "@decorators" states that the decorators below `cached` change neither arguments nor results.
             tags: labels for `invalidate`. Placeholders are filled as in `key`.
             type: the type of the results. The default is the function's return annotation; see `get_or_set`.
             lease: seconds that the function may take; see `get_or_set`.
             required: raise an error if the cache is unavailable, instead of calling the function uncached.
 
         Raises:
-            ValueError: `key` and `ignore` do not match the parameters, or another function has the same `key`. Or
-                a decorator below may move another argument to the position of an ignored one.
+            ValueError: `key` and `ignore` do not match the parameters, or another function has the same `key`.
         """
         keys_of = self._keys_maker(key, ignore, tags)
-        call_of = self._call_maker(ttl, lease, required)
+        call_of = self._call_maker(ttl, (), lease, required)
 
         def decorate(function: Callable[..., Any]) -> Any:
             keys = keys_of(function)
 
             @functools.wraps(function)
             async def cached_function(*args: Any, **options: Any) -> Any:
-                if (name := keys.key_of(args, options)) is None:
+                if (call_key := keys.key_of(args, options)) is None:
                     return await function(*args, **options)
-                call = call_of(name, result_type_of(function, type))
+                call = call_of(call_key.name, result_type_of(function, type), call_key.source)
 
                 async def load() -> Any:
-                    result = await function(*args, **options)
-                    call.change = keys.change_since(name, args, options)
-                    return result
+                    with keys.computing(call, call_key, args, options):
+                        return await function(*args, **options)
 
                 with call:
                     return await Filling(self._client, call, load).value()
 
             async def invalidate(*args: Any, **options: Any) -> bool:
-                return await self._invalidate_call(keys.invalidation_of(args, options))
+                return await self._invalidate_call(keys.tags.invalidation_of(args, options))
 
             cast(Any, cached_function).invalidate = invalidate
             return cached_function
@@ -396,9 +397,15 @@ class Cache:
         )
 
     async def _invalidate_call(self, invalidation: Invalidation) -> bool:
-        found = [await self.delete(key) for key in invalidation.keys]
-        counts = [await self.invalidate(tag) for tag in invalidation.tags]
-        return any(found) or any(counts)
+        found = [(await self._ask("cache.delete", {"key": name}))["deleted"] for name in invalidation.keys]
+        for tag in invalidation.tags:
+            try:
+                found.append(await self.invalidate(tag))
+            except Refused as error:
+                # A token may cover only the written keys. It then cannot store a value with this tag either.
+                if error.reason != "forbidden" or not invalidation.keys:
+                    raise
+        return any(found)
 
     async def watch(self, key: str | None = None, *, since: str | None = None) -> AsyncGenerator[Change]:
         """Yields future changes of one key, or of all keys under the prefix::

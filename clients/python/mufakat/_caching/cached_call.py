@@ -7,10 +7,9 @@ The running calls reveal two things:
   because it may be stale. The function would never be cached, so its next run ignores writes.
 """
 
-from collections.abc import Mapping
+from collections.abc import Sequence
 from contextvars import ContextVar, Token
 from math import inf
-from typing import Any
 
 from msgspec import Struct
 
@@ -44,17 +43,17 @@ class CachedCall(Struct, eq=False):
     #: The cache key, including the prefix.
     name: str
     result: ResultType
-    #: Further fields of the `cache.put` request.
-    put_fields: Mapping[str, Any]
-    #: The `lease` and `required` of `Cache.get_or_set`.
+    #: The `ttl`, `lease`, `required` and `tags` of `Cache.get_or_set`.
+    ttl: float | None
     lease: float | None
     is_required: bool
-    #: The key whose changes invalidate the value; see `call_keys`.
+    tags: Sequence[str] = ()
+    #: The key whose changes invalidate the value; see `call_tags`.
     source: SourceKey | None = None
     #: How long the call may wait for other callers.
     wait_max_s: float = inf
-    #: Why the computed value must not be stored; see `CallKeys.change_since`.
-    change: str | None = None
+    #: Why the computed value must not be stored; see `CallKeys.computing`.
+    refusal: str | None = None
     _entered: Token[tuple[CachedCall, ...]] | None = None
 
     def __enter__(self) -> None:

@@ -252,8 +252,8 @@ class Filling[Value]:
     def _in_json(self, value: Value) -> bytes | None:
         """Returns the JSON to store, or None if the value cannot be stored."""
         try:
-            if self._call.change is not None:
-                raise NotRestorable(self._call.change)
+            if self._call.refusal is not None:
+                raise NotRestorable(self._call.refusal)
             encoded = self._call.result.encode(value)
             if len(encoded) > OPTIONAL_BYTES_MAX and not self._is_required:
                 raise ValueError(
@@ -272,7 +272,9 @@ class Filling[Value]:
 
     async def _put(self, lease: int, made: bytes) -> MufakatError | None:
         """Stores the value, or returns the error. `VersionMismatch` means that the lease is no longer valid."""
-        body = {"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._call.put_fields}
+        body = {"key": self._name, "val": msgspec.Raw(made), "lease": lease, "tags": self._call.tags}
+        if self._call.ttl is not None:
+            body["ttl"] = self._call.ttl
         try:
             # Do not wait for room in a full cache, because other callers wait for the lease.
             await self._calls.ask("cache.put", body, final=("quota",))

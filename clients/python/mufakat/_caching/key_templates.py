@@ -1,18 +1,20 @@
-"""Fills the `key` template of `Cache.cached`, and tells whether the text identifies the call.
+"""Fills the `key` template of `Cache.cached`, and tells whether the text identifies the values in it.
 
-A call is *ordinary* if no call with other values can be ordinary and have the same text. Each other call is
-*ambiguous*. For example, `user:{id}` has the text `user:7` for both 7 and "7", so only one of them is ordinary.
+Values are *plain* if no other plain values have the same text. For example, `user:{id}` has the text `user:7` for
+both 7 and "7", so only one of them is plain.
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import date
 from decimal import Decimal
 from enum import Enum, Flag
 from string import Formatter
-from types import NoneType, UnionType
-from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
+from types import NoneType
+from typing import Any, NamedTuple
 from uuid import UUID
+
+from .equality import simplest
 
 #: By convention, this character separates the parts of all keys. A value with it could reach the keys of other code.
 SEPARATOR = ":"
@@ -33,18 +35,18 @@ class Field(NamedTuple):
     conversion: str | None
     specification: str
 
-    @property
-    def variable(self) -> str:
-        return re.split(r"[.[]", self.path)[0]
-
 
 class _Rule(NamedTuple):
-    """The ordinary values of one placeholder."""
+    """The plain values of one placeholder."""
 
-    path: str
     types: frozenset[type]
     #: Matches a string that has the text of another of these types.
     is_lookalike: Callable[[str], object]
+
+
+class _Simplifying(Formatter):
+    def get_field(self, field_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Any, str]:
+        return simplest(value_at(field_name, kwargs)), field_name
 
 
 def fields_in(template: str) -> list[Field]:
@@ -56,77 +58,73 @@ def fields_in(template: str) -> list[Field]:
     return fields
 
 
+def variable_in(path: str) -> str:
+    return re.split(r"[.[]", path)[0]
+
+
 def value_at(path: str, variables: Mapping[str, Any]) -> Any:
     return variables[path] if path in variables else _get_field(path, (), variables)[0]
 
 
 class KeyTemplate:
-    """A template. `annotation_of` returns the type of a parameter, or `Any`."""
+    """A template with the prefix of its cache. `classes_of` returns the annotated classes of a placeholder."""
 
-    def __init__(self, template: str, annotation_of: Callable[[str], Any]) -> None:
-        self.fill = template.format_map
-        self.fields = fields_in(template)
+    def __init__(self, prefix: str, template: str, classes_of: Callable[[str], frozenset[type]]) -> None:
+        self._template = prefix.replace("{", "{{").replace("}", "}}") + template
+        self.fill = self._template.format_map
+        self._rules = [_rule_of(each, classes_of(each.path)) for each in fields_in(template)]
+        literals = [""]
+        for literal, path, _, _ in Formatter().parse(self._template):
+            literals[-1] += literal
+            literals += [] if path is None else [""]
         #: The text before, between and after the placeholders.
-        self.literals = [""]
-        self._rules: list[_Rule] = []
-        for literal, path, specification, conversion in Formatter().parse(template):
-            self.literals[-1] += literal
-            if path is not None:
-                self.literals.append("")
-                self._rules.append(_rule_of(Field(path, conversion, specification or ""), annotation_of(path)))
-        between = self.literals[1:-1]
-        self._is_separated = all(between)
+        self.literals = tuple(literals)
+        between = literals[1:-1]
+        # Several functions may have a template without any text, such as "{id}".
+        self._has_text = any(literals) and all(between)
         separators = {SEPARATOR, *(each[0] for each in between if each)}
-        self._separator_counts = [(each, "".join(self.literals).count(each)) for each in separators]
+        self._separator_counts = [(each, "".join(literals).count(each)) for each in separators]
 
-    def is_ordinary(self, variables: Mapping[str, Any], text: str) -> bool:
-        """Returns True if `text`, which is the filled template, identifies the values in it."""
-        for path, types, is_lookalike in self._rules:
-            value = value_at(path, variables)
+    def fill_simplest(self, variables: Mapping[str, Any]) -> str:
+        """Works like `fill`, with the `str` or `int` that equals each value."""
+        return _Simplifying().vformat(self._template, (), variables)
+
+    def has_plain_types(self, values: Sequence[Any]) -> bool:
+        for value, (types, is_lookalike) in zip(values, self._rules, strict=True):
             if type(value) not in types or (type(value) is str and is_lookalike(value)):
                 return False
-        for separator, count in self._separator_counts:
-            if text.count(separator) != count:
-                return False
-        return self._is_separated
+        return True
 
-    def has_stable_text(self, variables: Mapping[str, Any]) -> bool:
-        """Returns True if equal values have the same text in each process. A set or a default `repr` does not."""
-        values = (value_at(each.path, variables) for each in self.fields)
-        return all(value is None or type(value) in _EXACT_TYPES for value in values)
+    def is_separated(self, key: str) -> bool:
+        """Returns True if the filled template shows where each value ends."""
+        for separator, count in self._separator_counts:
+            if key.count(separator) != count:
+                return False
+        return self._has_text
 
     @property
     def pattern(self) -> str:
-        """A regular expression that matches the text of each ordinary call."""
+        """A regular expression that matches the key of all plain values."""
         values = [
             "(?:[-0-9 ]+|None)" if each.types <= {int, NoneType} else f"[^{SEPARATOR}]*" for each in self._rules
         ]
-        return "".join(re.escape(text) + value for text, value in zip(self.literals, [*values, ""], strict=True))
+        # A placeholder inside a format has a rule, but no text. Such a template has no plain values.
+        return "".join(re.escape(text) + value for text, value in zip(self.literals, [*values, ""], strict=False))
 
 
-def _rule_of(field: Field, annotation: Any) -> _Rule:
-    declared = _declared_type(annotation)
+def _rule_of(field: Field, classes: frozenset[type]) -> _Rule:
     if field.specification:
         # Any other format may round or shorten a value.
         is_exact = _is_padding(field.specification) and field.conversion is None
-        return _Rule(field.path, frozenset({int} if is_exact else ()), _is_none)
-    if declared in _EXACT_TYPES or (field.conversion is None and _has_distinct_members(declared)):
-        return _Rule(field.path, frozenset({declared, NoneType}), _is_none)
-    return _Rule(field.path, frozenset({NoneType, bool, int, str}), _is_literal)
+        return _Rule(frozenset({int} if is_exact else ()), _is_none)
+    match [*classes - {NoneType}]:
+        case [kind] if kind in _EXACT_TYPES or (field.conversion is None and _has_distinct_members(kind)):
+            return _Rule(frozenset({kind, NoneType}), _is_none)
+    return _Rule(frozenset({NoneType, bool, int, str}), _is_literal)
 
 
-def _declared_type(annotation: Any) -> Any:
-    """Removes `Annotated`, `NewType` and `| None` from an annotation."""
-    if get_origin(annotation) is Annotated:
-        return _declared_type(get_args(annotation)[0])
-    if get_origin(annotation) in (Union, UnionType):
-        members = [each for each in get_args(annotation) if each is not NoneType]
-        return _declared_type(members[0]) if len(members) == 1 else Any
-    return _declared_type(annotation.__supertype__) if hasattr(annotation, "__supertype__") else annotation
-
-
-def _has_distinct_members(kind: Any) -> bool:
-    if not isinstance(kind, type) or not issubclass(kind, Enum) or issubclass(kind, Flag):
+def _has_distinct_members(kind: type) -> bool:
+    if not issubclass(kind, Enum) or issubclass(kind, Flag):
         return False
     # `_missing_` may create further members.
     is_closed = all("_missing_" not in vars(each) for each in kind.__mro__ if each is not Enum)

@@ -9,7 +9,6 @@ import msgspec
 
 from .. import caches
 from .._caching.cached_call import CachedCall
-from .._caching.call_keys import CallKey
 from .._caching.filling import Filling, new_read, uses_cache
 from .._caching.results import result_type_of
 from .._caching.unused_leases import UnusedLeases
@@ -142,7 +141,7 @@ class Cache:
         required: bool = False,
     ) -> Value:
         """Returns the cached value. On a miss, calls `load(key)` in this thread and caches the result."""
-        call = self._cache._call_maker(ttl, lease, required)(CallKey(key, tags), result_type_of(load, type))
+        call = self._cache._call_maker(ttl, tags, lease, required)(self._cache._name(key), result_type_of(load, type))
         return self._fill(call, lambda: load(key))
 
     def _fill[Value](self, call: CachedCall, load: Callable[[], Value]) -> Value:
@@ -213,26 +212,25 @@ class Cache:
     ) -> Any:
         """Returns a decorator that caches the results of a function."""
         keys_of = self._cache._keys_maker(key, ignore, tags)
-        call_of = self._cache._call_maker(ttl, lease, required)
+        call_of = self._cache._call_maker(ttl, (), lease, required)
 
         def decorate(function: Callable[..., Any]) -> Any:
             keys = keys_of(function)
 
             @functools.wraps(function)
             def cached_function(*args: Any, **options: Any) -> Any:
-                if (name := keys.key_of(args, options)) is None:
+                if (call_key := keys.key_of(args, options)) is None:
                     return function(*args, **options)
-                call = call_of(name, result_type_of(function, type))
+                call = call_of(call_key.name, result_type_of(function, type), call_key.source)
 
                 def load() -> Any:
-                    result = function(*args, **options)
-                    call.change = keys.change_since(name, args, options)
-                    return result
+                    with keys.computing(call, call_key, args, options):
+                        return function(*args, **options)
 
                 return self._fill(call, load)
 
             def invalidate(*args: Any, **options: Any) -> bool:
-                return finished(self._blocking._invalidate_call(keys.invalidation_of(args, options)))
+                return finished(self._blocking._invalidate_call(keys.tags.invalidation_of(args, options)))
 
             cast(Any, cached_function).invalidate = invalidate
             return cached_function
