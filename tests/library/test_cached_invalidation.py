@@ -2,9 +2,11 @@
 
 import asyncio
 from collections import Counter
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Literal, Protocol, TypedDict
 
+import pydantic
 import pytest
 
 import mufakat.sync
@@ -293,12 +295,33 @@ async def test_argument_that_is_not_a_valid_key_is_cached(shop, id):
     assert [True, False] == [await shop.net.invalidate(id), await shop.net.invalidate(id)]
 
 
-async def test_argument_with_a_separator_does_not_delete_other_data(other, key):
-    cache = other.cache(prefix=key)
-    await cache.put("user:7:session", "kept")
+@pytest.mark.parametrize(("kind", "value", "other_key"), [(str, "7:session", "7:session"), (bool, True, "1")])
+async def test_invalidate_deletes_no_key_that_the_function_cannot_read(other, key, kind, value, other_key):
+    async def load(id: kind): ...
 
-    assert not await cache.cached(key="user:{id}")(lambda id: id).invalidate("7:session")
-    assert "kept" == await cache.get("user:7:session")
+    cache = other.cache(prefix=key)
+    await cache.put(f"user:{other_key}", "kept")
+
+    assert not await cache.cached(key="user:{id}")(load).invalidate(value)
+    assert "kept" == await cache.get(f"user:{other_key}")
+
+
+async def test_longest_written_key_can_be_invalidated(other, key):
+    @other.cache(prefix=key.ljust(240, "x")).cached(key="é{weight}", required=True)
+    async def postage(weight: Decimal): ...
+
+    await postage(Decimal("1.50"))
+
+    assert await postage.invalidate(Decimal("1.5"))
+
+
+async def test_invalidate_accepts_an_object_that_runs_uncached(other, key):
+    class Lazy:
+        @property
+        def __class__(self):
+            raise LookupError("There is no request.")
+
+    assert not await other.cache(prefix=key).cached(lambda user: None).invalidate(Lazy())
 
 
 @pytest.mark.parametrize("template", [None, "postage:{weight}", "{weight}"])
@@ -341,6 +364,7 @@ type Id = int
         (list[int], [[1]], [(1,)]),
         (Literal["a"], ["a"], [1]),
         (Filters | Sized, [{}, 1], []),
+        (pydantic.AwareDatetime, [datetime.now(UTC)], []),
         ("Unknown", [1, "1"], []),
     ],
 )

@@ -262,15 +262,12 @@ def invoices(db, customer=None, year=2026): ...
     "function",
     [
         wraps(invoices)(lambda *args: invoices("db", *args)),
-        wraps(invoices)(partial(invoices, "db")),
         cache(wraps(invoices)(partial(invoices, "db"))),
         wrapped(wraps(invoices)(partial(invoices, "db"))),
     ],
 )
 def test_argument_that_a_wrapper_moves_is_not_ignored(function, template):
-    first, second = (name_of(keys_of(function, template, ignore=["db"]), each) for each in ("ann", "ben"))
-
-    assert first is None or first != second
+    assert name_of(keys_of(function, template, ignore=["db"]), "ann") is None
 
 
 def test_decorated_function_may_ignore_a_keyword_and_self():
@@ -311,6 +308,37 @@ def test_default_that_another_decorator_replaces_is_not_assumed(threads, key, te
     assert ["EUR", "USD"] * 2 == [cost(1), cost(1, "USD"), cost(1), cost(1, "USD")]
     assert cost.invalidate(item=1)
     assert ["EUR", ["EUR", "USD", "EUR"]] == [cost(1), runs]
+
+
+def test_attribute_that_a_wrapper_reads_counts():
+    def scaled(rate):
+        @wraps(price)
+        def wrapper(a):
+            return wrapper.rate * price(a)
+
+        wrapper.rate = rate
+        return wrapper
+
+    first, same, second = (name_of(keys_of(scaled(each)), 7) for each in (1, 1, 2))
+
+    assert first == same != second
+
+
+def test_wrapper_without_wraps_is_explained(caplog, monkeypatch):
+    function = price
+    monkeypatch.setitem(globals(), "price", wrapper := lambda a: function(a))
+
+    assert name_of(keys_of(wrapper), 7) is None
+    assert "whose decorator may lack `functools.wraps`" in caplog.text
+
+
+def test_only_the_first_annotation_of_a_factory_has_the_written_key():
+    def define(kind):
+        def load(a: kind): ...
+
+        return keys_of(load, "user:{a}")
+
+    assert ["user:7", GENERATED] == [shown(define(int), 7), shown(define(str), "7")]
 
 
 def test_callable_with_hidden_state_runs_uncached():

@@ -48,13 +48,15 @@ class CallKeys:
         self.tags = CallTags(variables, template, tags, prefix)
         self._may_be_written = False
         if template is not None and any(template.literals):
-            self._claim = first = claim(template, variables.function_name, variables.version)
+            # A factory may give the same code other annotations.
+            version = variables.version, template.rules
+            self._claim = first = claim(template, variables.function_name, version)
             if first.function_name != variables.function_name:
                 raise ValueError(
                     f"{variables.function_name} has the key {f'{prefix}{key}'!r}, like {first.function_name}, so "
                     "each would return the results of the other. Give it a `key` with other text, or omit `key`."
                 )
-            self._may_be_written = variables.is_all_named and first.version == variables.version
+            self._may_be_written = variables.is_all_named and first.version == version
         #: Concurrent calls with one key share their source key, because any of them may get the next lease.
         self._sources: WeakValueDictionary[str, SourceKey] = WeakValueDictionary()
 

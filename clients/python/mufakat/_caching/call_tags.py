@@ -18,16 +18,18 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from .cached_call import SourceKey
-from .equality import equality_of, is_simplest
-from .identities import Identify, Unidentified, digest
+from .equality import equality_of, is_simplest, simplest
+from .identities import Identify, digest
 from .key_templates import KeyTemplate, fields_in, variable_in
 from .released_tags import UNTAGGED_TYPES, released_identity_of
 from .uncached import Uncached, warn
-from .variables import NAME_CHARACTERS_MAX, Variables
+from .variables import Variables
 
 #: The cluster's limits: the number of tags of a value, and by default the size of a name.
 TAGS_MAX = 16
 NAME_BYTES_MAX = 256
+#: The call tag of a function with a template ends with this many digits of a digest.
+TAG_DIGITS = 32
 
 _find_control = re.compile(r"[\x00-\x1f\x7f-\x9f\ufeff\ud800-\udfff]").search
 
@@ -79,26 +81,31 @@ class CallTags:
         variables = self._variables.of_invalidation(args, options)
         values = self._variables.values_in(variables)
         keys, tags = [], self._released_tags(values)
-        # No result is stored for a value that cannot be identified.
-        with suppress(Unidentified):
+        # No result is stored for an object outside the list of types, whose own code may raise any error.
+        with suppress(Exception):
             tags.append(self._call_tag(values))
         if (template := self._template) is not None:
-            names = [template.fill(variables)]
-            # The format may not fit an `int`.
-            with suppress(ValueError):
-                names.append(template.fill_simplest(variables))
-            for name in dict.fromkeys(names):
-                # A deletion also invalidates the key tag. But with a separator, a value could name other data.
-                if template.is_separated(name) and (_is_name(name) or template.has_plain_types(values)):
-                    keys.append(name)
+            name = template.fill(variables)
+            #: Each text, and whether it may be the key of a plain call, also in a process with other annotations.
+            texts = {name: _is_name(name) or template.has_plain_types(values)}
+            with suppress(Exception):
+                is_plain = template.has_plain_types([*map(simplest, values)])
+                texts.setdefault(template.fill_simplest(variables), is_plain)
+            for text, may_be_plain in texts.items():
+                # A deletion also invalidates the key tag. But any other text could be the key of other data.
+                if may_be_plain and template.is_separated(text):
+                    keys.append(text)
                 else:
-                    tags.append(SourceKey(name).tag)
+                    tags.append(SourceKey(text).tag)
         return Invalidation(keys, [*dict.fromkeys(tags)])
 
     def _call_tag(self, values: Sequence[Any]) -> str:
+        end = self._tag_end(values, equality_of)
+        if self._template is None:
+            return self._prefix + end
         # A token may be limited to the start of the template.
-        start = self._prefix if self._template is None else self._template.literals[0]
-        return start[: len(self._prefix) + NAME_CHARACTERS_MAX] + self._tag_end(values, equality_of)
+        start = self._template.literals[0].encode()[: NAME_BYTES_MAX - TAG_DIGITS].decode(errors="ignore")
+        return start + digest(end)[:TAG_DIGITS]
 
     def _released_tags(self, values: Sequence[Any]) -> list[str]:
         if self._template is not None and UNTAGGED_TYPES.issuperset(map(type, values)):

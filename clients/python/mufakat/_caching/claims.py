@@ -13,7 +13,7 @@ KEPT_CLAIMS_MAX = 1_000
 class Claim:
     """The first definition of a function with a template."""
 
-    def __init__(self, function_name: str, version: str, template: KeyTemplate) -> None:
+    def __init__(self, function_name: str, version: object, template: KeyTemplate) -> None:
         self.function_name = function_name
         self.version = version
         self._pattern = template.pattern
@@ -29,7 +29,7 @@ _claims: WeakValueDictionary[tuple[str, ...], Claim] = WeakValueDictionary()
 _kept: deque[Claim] = deque(maxlen=KEPT_CLAIMS_MAX)
 
 
-def claim(template: KeyTemplate, function_name: str, version: str) -> Claim:
+def claim(template: KeyTemplate, function_name: str, version: object) -> Claim:
     """Returns the claim to a template. It may belong to another function, or to an earlier definition."""
     first = _claims.setdefault(template.literals, new := Claim(function_name, version, template))
     if first is new:

@@ -95,6 +95,12 @@ def _code_parts(value: Any, identify: Identify) -> Iterable[Any]:
     return ("printed", ascii(value)) if value is ... or type(value) is slice else exact_parts(value, identify)
 
 
+def is_listed(kind: type) -> bool:
+    """Returns True for the class of a scalar, a container, an enum or a record."""
+    others = (str, bytes, datetime, time, list, tuple, set, frozenset, *DICTS)
+    return kind in (*_LITERALS, *_PRINTED, *others) or issubclass(kind, Enum) or is_record(kind)
+
+
 def is_record(kind: type) -> bool:
     """Returns True for a `Struct`, a dataclass or a pydantic model."""
     has_fields = hasattr(kind, "__dataclass_fields__") or is_model(kind)
@@ -155,5 +161,7 @@ def _global_name(definition: Any) -> str:
     module = sys.modules.get(definition.__module__)
     found = reduce(lambda outer, part: getattr(outer, part, None), definition.__qualname__.split("."), module)
     if found is not definition:
+        if type(definition) is FunctionType and found is not None:
+            raise Unidentified(f"`{definition.__qualname__}`, whose decorator may lack `functools.wraps`")
         raise Unidentified(f"`{definition.__qualname__}`, which is not defined at the top level of a module")
     return name_of(definition)

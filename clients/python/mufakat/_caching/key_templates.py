@@ -72,7 +72,7 @@ class KeyTemplate:
     def __init__(self, prefix: str, template: str, classes_of: Callable[[str], frozenset[type]]) -> None:
         self._template = prefix.replace("{", "{{").replace("}", "}}") + template
         self.fill = self._template.format_map
-        self._rules = [_rule_of(each, classes_of(each.path)) for each in fields_in(template)]
+        self.rules = [_rule_of(each, classes_of(each.path)) for each in fields_in(template)]
         literals = [""]
         for literal, path, _, _ in Formatter().parse(self._template):
             literals[-1] += literal
@@ -90,7 +90,7 @@ class KeyTemplate:
         return _Simplifying().vformat(self._template, (), variables)
 
     def has_plain_types(self, values: Sequence[Any]) -> bool:
-        for value, (types, is_lookalike) in zip(values, self._rules, strict=True):
+        for value, (types, is_lookalike) in zip(values, self.rules, strict=True):
             if type(value) not in types or (type(value) is str and is_lookalike(value)):
                 return False
         return True
@@ -105,9 +105,7 @@ class KeyTemplate:
     @property
     def pattern(self) -> str:
         """A regular expression that matches the key of all plain values."""
-        values = [
-            "(?:[-0-9 ]+|None)" if each.types <= {int, NoneType} else f"[^{SEPARATOR}]*" for each in self._rules
-        ]
+        values = ["(?:[-0-9 ]+|None)" if each.types <= {int, NoneType} else f"[^{SEPARATOR}]*" for each in self.rules]
         # A placeholder inside a format has a rule, but no text. Such a template has no plain values.
         return "".join(re.escape(text) + value for text, value in zip(self.literals, [*values, ""], strict=False))
 

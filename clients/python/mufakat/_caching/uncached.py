@@ -15,7 +15,11 @@ class Uncached(Exception):
 
 
 def warning_of(variables: Variables, error: Exception) -> str:
-    why = str(error) if isinstance(error, Uncached) else f"its key or a tag cannot be built: {error!r}"
+    why = (
+        str(error)
+        if isinstance(error, Uncached)
+        else f"its key or a tag cannot be built. {type(error).__name__}: {error}"
+    )
     return f"A call of {variables.function_name} is not cached: {why}"
 
 
@@ -27,7 +31,7 @@ def advice_on(variables: Variables, names: Sequence[str]) -> str:
         for path in paths:
             parts = re.split(re.escape("{" + path) + r"(?:[!:][^}]*)?}", key)
             key = f"{{{path}.id}}".join(parts if len(parts) > 1 else (key + ":", ""))
-        advice.append(f"If an attribute or an item identifies it, name that, as in key={key!r}.")
+        advice.append(f"If attributes tell it from all other objects, name them, as in key={key!r}.")
     if ignored := [each for each in names if variables.key is None or each not in variables.paths]:
         advice.append(f"If the result does not depend on it, pass ignore={[*variables.ignore, *ignored]!r}.")
     if DECORATORS in names:

@@ -12,7 +12,7 @@ from types import CellType, FunctionType, MethodType
 from typing import Any
 
 from .functions import Captured, captured_by, classes_in, layers_of, name_of, resolved, signature_of, unbound
-from .identities import Identify, digest, identity_of_code
+from .identities import Identify, digest, identity_of_code, is_listed
 from .key_templates import fields_in, value_at, variable_in
 
 #: This entry of `ignore` states that the other decorators change neither the arguments nor the result.
@@ -49,6 +49,7 @@ class Variables:
 
         self._signature = signature_of(self._function)
         self._parameters = parameters = self._signature.parameters
+        self._positional = [name for name, each in parameters.items() if each.kind <= each.VAR_POSITIONAL]
         is_plain = all(each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters.values())
         #: The names of the parameters, if each takes one positional argument.
         self._positions = tuple(parameters) if is_plain and self._function is given else None
@@ -139,12 +140,15 @@ class Variables:
                 expected = " or ".join(sorted(f"`{each.__name__}`" for each in self.classes_of(name)))
                 raise TypeError(
                     f"{method} got a `{type(variables[name]).__name__}` for `{name}`, which is annotated as "
-                    f"{expected}. Convert it, because it would not find the result."
+                    f"{expected}. Convert it, or correct the annotation if the calls pass this type too."
                 )
         return variables
 
     def _allows(self, parameter: inspect.Parameter, value: Any) -> bool:
         classes = [each for kind in self.classes_of(parameter.name) for each in (kind, *_PROMOTED.get(kind, ()))]
+        # A decorator may convert the arguments. Another class may only describe them, as pydantic's `EmailStr` does.
+        if self._wrappers or not all(map(is_listed, classes)):
+            return True
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             values = value.values() if parameter.kind is parameter.VAR_KEYWORD else value
             return all(isinstance(each, tuple(classes)) for each in values)
@@ -170,7 +174,14 @@ class Variables:
         found: list[tuple[str, Any]] = [*self._contents(self._own)]
         if self._wrappers:
             # The first argument of a method is its object, whatever a decorator does with the others.
-            passed = (*self._bound_args, *args)[bool(self._class_name) :]
+            first = bool(self._class_name)
+            passed = (*self._bound_args, *args)[first:]
+            for name in filter(self.ignore.__contains__, self._positional[first : first + len(passed)]):
+                raise TypeError(
+                    f"Another decorator may move an argument to the position of `{name}`. If it changes neither the "
+                    f"arguments nor the result, pass ignore={[*self.ignore, DECORATORS]!r}. Otherwise put `cached` "
+                    "below it."
+                )
             named = [each for each in {**self._bound_options, **options}.items() if each[0] not in self.ignore]
             settings = [
                 (each.__defaults__, each.__kwdefaults__) if type(each) is FunctionType else each
@@ -184,10 +195,21 @@ class Variables:
         return [content for _, content in self._contents(self._foreign + self._own)]
 
     def _contents(self, captured: Sequence[Captured]) -> list[tuple[str, tuple[Any, ...]]]:
-        return [(each.name, each.content) for each in captured if not any(map(self._is_itself, each.content))]
+        found = []
+        for each in captured:
+            content = each.content
+            if not any(map(self._is_itself, content)):
+                found.append((each.name, content))
+            elif attributes := {name: value for name, value in vars(*content).items() if not _is_standard(name)}:
+                found.append((each.name, (attributes,)))
+        return found
 
     def _is_itself(self, value: Any) -> bool:
         """A wrapper captures the next layer, and a recursive function captures the wrapper of `cached`."""
         if type(value) is not FunctionType:
             return False
         return value in self._layers or getattr(value, "__wrapped__", None) is self._given
+
+
+def _is_standard(attribute: str) -> bool:
+    return attribute.startswith("__") or attribute == "invalidate"
