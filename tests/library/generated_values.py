@@ -3,17 +3,20 @@
 The expected form is built together with the value, so it does not depend on the library or on msgspec.
 """
 
+import builtins
 from base64 import b64encode
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from functools import partial, wraps
 from math import inf, nan
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple
+from types import MappingProxyType
+from typing import Any, ClassVar, NamedTuple, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -22,6 +25,8 @@ import msgspec
 import pydantic
 
 DEPTH_MAX = 3
+#: Python 3.15 adds `frozendict`.
+DICTS = (dict, getattr(builtins, "frozendict", dict))
 PIECES = (
     "a",
     "YWJj",
@@ -95,6 +100,66 @@ class Untyped:
     item: Any
 
 
+@dataclass
+class Deferred:
+    log: ClassVar[Logger]  # noqa: F821  # as if it were imported under `TYPE_CHECKING`
+    item: Any
+
+
+@dataclass
+class Counted:
+    tries: int = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.tries = 0
+
+
+@attrs.define
+class Stamped:
+    tries: int = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.tries = 0
+
+
+class Patch(msgspec.Struct):
+    size: int | msgspec.UnsetType = 5
+
+
+class Hidden(pydantic.BaseModel):
+    note: str = pydantic.Field("", exclude=True)
+
+
+class Magic(Enum):
+    PNG = b"PNG"
+
+
+class LastValues(dict):
+    """Stores lists and shows their last items, like the form data of a web framework."""
+
+    def __getitem__(self, key):
+        return super().__getitem__(key)[-1]
+
+
+class Lazy(list):
+    def __iter__(self):
+        yield 1
+
+
+class Day(date): ...
+
+
+@dataclass
+class Output(dict):
+    loss: float = 0.0
+
+
+def _retried(kind: Any) -> Any:
+    value = kind()
+    value.tries = 3
+    return value
+
+
 def _reordered() -> OrderedDict[str, int]:
     value = OrderedDict(a=1, b=2)
     value.move_to_end("a")
@@ -125,13 +190,21 @@ def _scalar(random: Random) -> Case:
     ))  # fmt: skip
 
 
-def _invalid(random: Random) -> Case:
+def invalid_cases() -> list[Case]:
     zone = timezone(timedelta(minutes=19, seconds=32))
-    value = random.choice((
-        nan, -inf, Measured(inf), "\ud83d", Path("a"), 1j, {None: 1}, {1: "a", "1": "b"}, Private(1),
-        datetime(1930, 1, 2, tzinfo=zone), time(8, tzinfo=zone), [_reordered()], Untyped(b"a"), Untyped({"a": b"a"}),
-    ))  # fmt: skip
-    return Case(value, Any, None, is_invalid=True)
+    changed = (
+        nan, -inf, Measured(inf), "\ud83d", {None: 1}, Private(1), datetime(1930, 1, 2, tzinfo=zone),
+        time(8, tzinfo=zone), [_reordered()], Untyped(b"a"), Untyped({"a": b"a"}), Deferred({"a": b"a"}), Magic.PNG,
+        *(kind(items) for kind in DICTS for items in ({1: "a", "1": "b"}, {Colour.RED: 1, "red": 2})),
+        *(Untyped(kind(a=b"a")) for kind in DICTS), LastValues(a=[1, 2]), Lazy(),
+    )  # fmt: skip
+    defaulted = (_retried(Counted), _retried(Stamped), Patch(msgspec.UNSET), Hidden(note="a"))
+    unlisted = (Path("a"), 1j, range(2), deque([b"a"]), MappingProxyType({}), Day(2026, 1, 2), Output(0.5))
+    return [Case(value, Any, None, is_invalid=True) for value in (*changed, *defaulted, *unlisted)]
+
+
+def _invalid(random: Random) -> Case:
+    return random.choice(invalid_cases())
 
 
 def _collection(random: Random, part: Case) -> Case:
@@ -142,7 +215,12 @@ def _collection(random: Random, part: Case) -> Case:
         ({name: part.value}, dict[str, part.type], {name: part.form}),
         (OrderedDict({Page(name): part.value}), dict[str, part.type], {name: part.form}),
         ({number: part.value}, dict[int, part.type], {str(number): part.form}),
+        (DICTS[-1]({name: part.value}), DICTS[-1][str, part.type], {name: part.form}),
     ]
+    # The annotation names only one of the keys.
+    row = TypedDict("Row", {"item": part.type}, total=random.random() < 0.5)  # noqa: UP013
+    for kind in (row, row | int | None):
+        choices.append(({"item": part.value, name: [number]}, kind, {"item": part.form, name: [number]}))
     if isinstance(part.value, str | int | bytes | Decimal):
         choices += [(kind({part.value}), kind[part.type], [part.form]) for kind in (set, frozenset)]
     return Case(*random.choice(choices), part.is_invalid, part.has_bytes)
@@ -175,3 +253,28 @@ def cases_of(seed: int, count: int) -> list[Case]:
     text = "".join(random.sample(PIECES, len(PIECES)))
     fixed = [Case(text, str, text), Case(_reordered(), dict[str, int], {"b": 2, "a": 1})]
     return fixed + [_case(random, random.randint(0, DEPTH_MAX)) for _ in range(count - len(fixed))]
+
+
+def _decorated(function: Callable[..., Any]) -> Callable[..., Any]:
+    return wraps(function)(lambda *args: function(*args))
+
+
+def worker_of(random: Random, kind: Any, seen: Callable[[Any], Any], neighbour: str | None = None) -> Any:
+    """Returns a function that passes its payload to `seen`. `neighbour` is the annotation of another parameter."""
+    future = "" if neighbour else random.choice(("", "from __future__ import annotations"))
+    neighbour = neighbour or random.choice(("int", "Missing", "'Missing'", "list[Missing] | None", "partial.missing"))
+    own = f"payload: {'Kind' if future else random.choice(('Kind', repr('Kind')))}, other: {neighbour} = None"
+    shape = random.choice((
+        "work", "decorated(work)", "partial(work, other=1)", "partial(second, 1)", "partial(decorated(second), 1)",
+        "Work()", "Work().__call__", "partial(Work())",
+    ))  # fmt: skip
+    source = f"""{future}
+def work({own}): seen(payload)
+def second(first: str, {own}): seen(payload)
+class Work:
+    def __call__(self, {own}): seen(payload)
+made = {shape}
+"""
+    names = {"Kind": kind, "seen": seen, "partial": partial, "decorated": _decorated}
+    exec(source, names)  # only the compiler creates deferred annotations
+    return names["made"]

@@ -5,6 +5,7 @@ import json
 from collections.abc import Callable
 from contextlib import aclosing, suppress
 from inspect import isawaitable
+from random import Random
 from typing import Any
 
 import pytest
@@ -18,10 +19,12 @@ from taskiq import TaskiqMessage, TaskiqResult
 import mufakat
 import mufakat.celery
 import mufakat.sync
+from mufakat._values.encoding import encode
+from mufakat._values.forms import as_stored, from_stored
 from mufakat.taskiq import MufakatBroker, MufakatResultBackend
 from tests.helpers import WITHIN_SECONDS
 from tests.library.brokers import url_of
-from tests.library.generated_values import Case, cases_of
+from tests.library.generated_values import Case, cases_of, invalid_cases, worker_of
 from tests.library.scripted import concurrently
 
 pytestmark = pytest.mark.long
@@ -66,6 +69,32 @@ def check_same(expected: Any, actual: Any) -> None:
     assert repr(expected) == repr(actual)
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+def test_conversion_alone(seed):
+    """Without a node, many more cases fit in a second."""
+    for case in (*invalid_cases(), *cases_of(seed, 10 * CASES)):
+        if case.is_refused:
+            with pytest.raises((TypeError, ValueError)):
+                encode(as_stored(case.value))
+            continue
+        form = json.loads(encode(as_stored(case.value)))
+        assert case.value == from_stored(form, case.type)
+        check_same(case.untyped, from_stored(form))
+
+
+@pytest.mark.parametrize("neighbour", ["'Name' | None", "int('a')", "1 / 0"])
+def test_worker_beside_an_annotation_that_raises_has_its_type_or_is_refused(neighbour, cases, nowhere):
+    random = Random(neighbour)
+    with mufakat.sync.connect(nowhere) as client:
+        for number, case in enumerate(cases):
+            try:
+                worker = client.queue(str(number)).worker(worker_of(random, case.type, print, neighbour))
+            except TypeError as error:
+                assert "cannot be read" in str(error)
+            else:
+                assert (case.type or type(None)) == worker._handler.type
+
+
 async def test_cache(client, cases, key):
     cache = client.cache(prefix=key)
     writers = {
@@ -106,17 +135,33 @@ async def test_queue(client, cases, key):
     await done(queue.unschedule(key))
 
 
+async def test_typed_queue(client, cases, key):
+    # A typed queue is stricter than a reader: a subclass or a `bytearray` may be refused.
+    arrived = 0
+    for case in (each for each in cases if not each.is_refused):
+        queue = client.queue(key, type=case.type)
+        try:
+            await done(queue.send(case.value))
+        except TypeError:
+            continue
+        message = await done(queue.take(wait=5))
+        await done(message.ack())
+        assert case.value == message.payload
+        arrived += 1
+    assert CASES / 3 < arrived
+
+
 async def test_annotated_workers(client, cases, key, node):
     loop, arrived, expected = asyncio.get_running_loop(), asyncio.Queue(), {}
+    random = Random(1)
     for number, case in enumerate(cases):
 
-        def work(payload, number=number):
+        def note(payload, number=number):
             loop.call_soon_threadsafe(arrived.put_nowait, (number, payload))
 
-        work.__annotations__["payload"] = case.type
         queue = client.queue(f"{key}:{number}")
         if await is_sent(case, queue.send):
-            queue.worker(work)
+            queue.worker(worker_of(random, case.type, note))
             expected[number] = case.value
 
     running = (

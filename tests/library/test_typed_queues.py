@@ -14,7 +14,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat._values.forms import as_type
+from mufakat._values.conversion import as_type
 from tests.helpers import eventually
 from tests.library.queue_tools import has_stats
 from tests.library.scripted import concurrently
@@ -215,7 +215,7 @@ async def test_a_worker_gets_the_type_of_its_queue_whatever_wider_annotation_it_
 
 #: The type of a queue, annotations that accept it, and annotations that contradict it.
 ANNOTATIONS = [
-    (Mail, [Mail, Any, object, Mail | None, Annotated[Mail, 1], Addressed, Item, "Unknown"], [Urgent, dict, Row]),
+    (Mail, [Mail, Any, object, Mail | None, Annotated[Mail, 1], Addressed, Item], [Urgent, dict, Row]),
     (Urgent, [Mail], [Invoice, None]),
     (Resize | Crop, [Crop | Resize, Edit, Resize | Crop | Rotate], [Crop, Resize | Rotate, "Crop"]),
     (list[Mail], [list, Sequence[Mail], list[Any]], [list[Invoice], Mail, set[Mail]]),
@@ -244,6 +244,25 @@ def test_a_worker_whose_annotation_contradicts_its_queue_is_refused(api, kind, r
             queue.worker(annotated(annotation))
 
 
+def test_an_annotation_may_name_only_the_classes_of_its_queue_without_an_import(nowhere):
+    @dataclass
+    class Letter(Mail): ...
+
+    def annotated(annotation):
+        def work(payload): ...
+
+        work.__annotations__["payload"] = annotation
+        return work
+
+    queue = mufakat.connect(nowhere).queue("q", type=list[Letter])
+
+    assert list[Letter] == queue.worker(annotated("list[Letter]"))._handler.type
+    with pytest.raises(TypeError, match="but its queue carries"):
+        queue.worker(annotated("Letter"))
+    with pytest.raises(TypeError, match="cannot be resolved: name 'Unknown'"):
+        queue.worker(annotated("list[Unknown]"))
+
+
 async def test_a_call_cannot_replace_the_type_of_its_queue(other, key):
     queue = other.queue(key, type=Mail)
 
@@ -266,7 +285,7 @@ async def test_a_union_without_tags_is_refused_at_once(client):
 @pytest.mark.parametrize("kind", [bytes, bytearray, bytes | None, Annotated[bytes, msgspec.Meta(max_length=9)]])
 def test_text_is_not_read_as_base64(kind):
     assert b"test" == as_type(b"test", kind)
-    with pytest.raises(msgspec.ValidationError, match="Expected `bytes`, got `str`"):
+    with pytest.raises(msgspec.ValidationError, match=r"Expected `bytes`, got `str`.* 0\.4\.0 .*b64decode"):
         as_type("test", kind)
 
 

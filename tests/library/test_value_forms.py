@@ -2,8 +2,9 @@
 
 import json
 import sys
-from collections import OrderedDict
-from dataclasses import dataclass, make_dataclass
+from array import array
+from collections import Counter, OrderedDict, defaultdict
+from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime, timedelta, timezone
 from math import nan
 from pathlib import Path
@@ -15,8 +16,10 @@ import pydantic
 import pytest
 
 import mufakat.sync
+from mufakat._values.conversion import as_type
 from mufakat._values.encoding import encode
-from mufakat._values.forms import BATCH_MAX, as_stored, as_type, from_stored
+from mufakat._values.forms import BATCH_MAX, as_stored, from_stored
+from tests.library.generated_values import DICTS
 from tests.library.scripted import given, scripted
 
 Item = TypeVar("Item")
@@ -149,6 +152,85 @@ def test_search_for_bytes_makes_no_call_per_item_of_a_table(item):
         return len(events)
 
     assert calls_for(10) == calls_for(1_000)
+
+
+def test_unreadable_annotation_affects_only_its_own_field():
+    @dataclass
+    class Scan:
+        image: bytes
+        other: Missing = None  # noqa: F821  # as if it were imported under `TYPE_CHECKING`
+
+    assert b'{"image":"YQ==","other":1}' == encode(as_stored(Scan(b"a", 1)))
+    with pytest.raises(TypeError, match=r"Bytes in Scan\.other"):
+        as_stored(Scan(b"a", b"a"))
+
+
+@pytest.mark.parametrize("value", [Path("a"), msgspec.msgpack.Ext(1, b""), iter([1]), Box, array("b")], ids=type)
+def test_type_outside_the_list_is_refused_by_name_before_msgspec_sees_it(value):
+    with pytest.raises(TypeError, match=rf"\.{type(value).__name__} is unsupported"):
+        as_stored({"a": [Box(value)]})
+
+
+def test_subclass_that_shows_what_it_stores_is_sent():
+    class Settings(dict):
+        def __getitem__(self, key):
+            return super().__getitem__(key.lower())
+
+    value = [Settings(a=1), defaultdict(list, a=1), Counter("a")]
+
+    assert [{"a": 1}] * 3 == json.loads(encode(as_stored(value)))
+
+
+@pytest.mark.parametrize("kind", DICTS)
+def test_no_kind_of_dict_passes_for_bytes(kind):
+    with pytest.raises(TypeError, match="would arrive as bytes"):
+        as_stored(kind({"$bytes": "YQ=="}))
+
+
+def test_bytes_under_a_key_that_a_typed_dict_does_not_name_are_refused():
+    scan = TypedDict("Scan", {"image": bytes})  # noqa: UP013
+
+    as_stored(record_of(scan, {"image": b"a", "day": date(2026, 1, 2)}))
+    with pytest.raises(ValueError, match=r"Record\.item cannot be restored"):
+        as_stored(record_of(scan, {"image": b"a", "other": b"a"}))
+
+
+def test_field_that_its_class_computes_again_or_leaves_unset_is_sent():
+    @dataclass
+    class Square:
+        side: int
+        area: int = field(init=False)
+        note: str | msgspec.UnsetType = msgspec.UNSET
+
+        def __post_init__(self) -> None:
+            self.area = self.side**2
+
+    assert b'{"side":2,"area":4}' == encode(as_stored(Square(2)))
+
+
+class Hidden(pydantic.BaseModel):
+    note: str = pydantic.Field("", exclude=True)
+    size: int = pydantic.Field(0, exclude_if=lambda size: size < 0)
+
+
+@pydantic.dataclasses.dataclass
+class HiddenPart:
+    note: str = pydantic.Field("", exclude=True)
+
+
+class Holder(pydantic.BaseModel):
+    models: dict[str, list[Hidden]] = {}
+    part: HiddenPart | None = None
+
+
+@pytest.mark.parametrize(
+    "model",
+    [Hidden(note="a"), Hidden(size=-1), Holder(models={"a": [Hidden(note="a")]}), Holder(part=HiddenPart("a"))],
+)
+def test_excluded_field_must_have_its_default(model):
+    with pytest.raises(ValueError, match="cannot be restored"):
+        encode(model)
+    assert encode(Holder(models={"a": [Hidden()]}, part=HiddenPart()))
 
 
 def test_value_that_contains_itself_is_refused():

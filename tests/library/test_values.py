@@ -13,7 +13,7 @@ import sys
 from dataclasses import make_dataclass
 from threading import Barrier, Thread
 
-from mufakat._values.forms import as_type
+from mufakat._values.conversion import as_type
 
 def read(together, type):
     together.wait()

@@ -14,7 +14,9 @@ from ._client.base import ClientBase
 from ._consuming.message import ack_many
 from ._queueing.sending import enqueue
 from ._values.arguments import concurrency_of, key_of, seconds, several_payloads, text
-from ._values.forms import BATCH_MAX, batches, check_parts, check_type, checked_batches
+from ._values.conversion import check_type
+from ._values.forms import BATCH_MAX, batches, checked_batches
+from ._values.parts import check_parts
 from ._values.payload_types import OF_THE_QUEUE, received_type, stored_payload
 from ._working.annotations import ANNOTATION, check_annotation, check_runs, payload_type
 from ._working.handler import Handler
@@ -182,8 +184,9 @@ class Receiving[Carried = Any]:
                 stopped, so its stack is logged, and its own outcome counts.
 
         Raises:
-            TypeError: the function is a generator function, no payload can have its type, its annotation
-                contradicts the queue's type, or another worker of this client takes a different type from the queue.
+            TypeError: the function is a generator function, no payload can have its type, its annotation cannot be
+                read or contradicts the queue's type, or another worker of this client takes a different type from
+                the queue.
         """
         concurrency_of(concurrency)
         retry = self._retry if retry is RETRY else _retry_of(retry)

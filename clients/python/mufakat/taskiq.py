@@ -307,7 +307,7 @@ def _fields_of(model: BaseModel, name: str) -> dict[str, Any]:
 
     pydantic alone would turn bytes into text, and NaN into None.
     """
-    model = model.model_copy(update={name: as_stored(getattr(model, name))})
+    model = model.model_copy(update={name: as_stored(getattr(model, name), is_for_pydantic=True)})
     check_finite(model.model_dump(include={name}))
     return model.model_dump(mode="json")
 

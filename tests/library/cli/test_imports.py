@@ -24,7 +24,8 @@ mufakat mufakat.backoff mufakat.errors
 mufakat._client* mufakat._locking mufakat._locking.acquisitions mufakat._locking.hold_checks mufakat._locking.owners
 mufakat._locking.renewals mufakat._runtime mufakat._runtime.clock mufakat._runtime.system_threads
 mufakat._runtime.tasks mufakat._values mufakat._values.arguments mufakat._values.encoding mufakat._values.fields
-mufakat._values.forms mufakat._values.pydantic_dataclasses
+mufakat._values.conversion mufakat._values.forms mufakat._values.losses mufakat._values.parts
+mufakat._values.pydantic_dataclasses mufakat._values.type_nodes
 mufakat._connection mufakat._connection.blocking_* mufakat._connection.breaker mufakat._connection.ca_file
 mufakat._connection.calls mufakat._connection.connector mufakat._connection.frames mufakat._connection.light
 mufakat._connection.link mufakat._connection.nodes mufakat._connection.other_clusters mufakat._connection.tcp

@@ -6,12 +6,14 @@ its fields. pydantic is not imported, because it is not a required dependency.
 """
 
 import re
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
+from dataclasses import is_dataclass
 from datetime import datetime, time, timedelta
 from functools import lru_cache, partial
+from itertools import starmap
 from math import isfinite
-from operator import methodcaller
 from typing import Any
 
 import msgspec
@@ -22,6 +24,7 @@ _as_msgpack = msgspec.msgpack.Encoder().encode
 _find_non_finite = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]").search
 #: pydantic writes this in place of a secret.
 _MASK = b"**********"
+_LISTS = (list, tuple, set, frozenset, deque)
 
 
 class NotFinite(ValueError):
@@ -59,32 +62,59 @@ def _fields_of(model: Any, exclude_unset: bool) -> Any:
         raise ValueError(f"{kind.__name__} has an `Iterable` field, which encoding would use up. Use a list.")
     # In JSON mode, pydantic would replace NaN with null.
     check_finite(sent := model.model_dump(round_trip=True))
-    dump = methodcaller("model_dump", mode="json", round_trip=True)
+    advice = (
+        ", for example because of an alias, a secret, bytes under `Any`, or keys with the same text. Annotate the "
+        "exact types"
+    )
     for by_alias in (True, False):
-        fields = model.model_dump(mode="json", round_trip=True, by_alias=by_alias, exclude_unset=exclude_unset)
+        options = {"mode": "json", "round_trip": True, "by_alias": by_alias, "exclude_unset": exclude_unset}
+        fields = model.model_dump(**options)
         with suppress(ValueError):
             restored = kind.model_validate_json(data := _as_json(fields))
             is_masked = _MASK in data and restored.model_dump() != model.model_dump()
-            is_same = not is_masked and dump(restored) == dump(model)
-            if is_same and not _has_lost(sent, restored.model_dump(round_trip=True)):
-                return fields
-    raise ValueError(
-        f"{kind.__name__} cannot be restored from its own JSON, for example because of an alias, a secret, bytes "
-        "under `Any`, or keys with the same text. Annotate the exact types, or pass a dict instead."
-    )
+            is_same = not is_masked and restored.model_dump(**options) == fields
+            if is_same and not has_lost(sent, restored.model_dump(round_trip=True)):
+                if not (name := _may_omit(kind) and _omitted_in(model, restored)):
+                    return fields
+                advice = f", which omits {name}. Remove `exclude`, or declare each key of a `TypedDict`"
+    raise ValueError(f"{kind.__name__} cannot be restored from its own JSON{advice}, or pass a dict instead.")
 
 
-def _has_lost(sent: Any, restored: Any) -> bool:
+def has_lost(sent: Any, restored: Any) -> bool:
     """Returns True if bytes have become text, keys have merged, or a UTC offset has lost its seconds."""
     if sent == restored:
         return False
-    if isinstance(sent, dict) and isinstance(restored, dict):
-        return len(sent) != len(restored) or _has_lost([*sent.items()], [*restored.items()])
-    if isinstance(sent, list | tuple | set | frozenset) and isinstance(restored, list | tuple | set | frozenset):
-        return any(map(_has_lost, sent, restored, strict=False))
+    if isinstance(sent, Mapping) and isinstance(restored, Mapping):
+        return len(sent) != len(restored) or has_lost([*sent.items()], [*restored.items()])
+    if isinstance(sent, _LISTS) and isinstance(restored, _LISTS):
+        return any(map(has_lost, sent, restored, strict=False))
     if isinstance(sent, datetime | time):
         return has_seconds(sent.utcoffset())
     return isinstance(sent, bytes | bytearray)
+
+
+def _omitted_in(sent: Any, restored: Any) -> str | None:
+    """Names a field or a key that pydantic has not written. Only the objects show it, not their dumps."""
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if is_model(kind := type(restored)) or is_dataclass(kind):
+        declared = kind.model_fields if is_model(kind) else getattr(kind, "__pydantic_fields__", {})
+        changed = []
+        for name in declared or getattr(kind, "__dataclass_fields__", ()):
+            if (pair := (getattr(sent, name, None), getattr(restored, name, None)))[0] != pair[1]:
+                is_excluded = getattr(declared.get(name), "exclude", False)
+                if is_excluded or name not in getattr(restored, "model_fields_set", (name,)):
+                    return f"{kind.__name__}.{name}"
+                changed.append(pair)
+        pairs = changed
+    elif isinstance(sent, Mapping) and isinstance(restored, Mapping):
+        if len(sent) > len(restored):
+            return "a key of a dict"
+        pairs = ((part, restored[key]) for key, part in sent.items() if key in restored)
+    elif isinstance(sent, Sequence) and isinstance(restored, list | tuple | deque):
+        pairs = zip(sent, restored, strict=False)
+    elif isinstance(sent, Set) and isinstance(restored, Set):
+        pairs = zip(sent - restored, restored - sent, strict=False)
+    return next(filter(None, starmap(_omitted_in, pairs)), None)
 
 
 def has_seconds(offset: timedelta | None) -> bool:
@@ -95,6 +125,12 @@ def has_seconds(offset: timedelta | None) -> bool:
 @lru_cache(1_000)
 def _has_iterator(kind: Any) -> bool:
     return "'type': 'generator'" in repr(kind.__pydantic_core_schema__)
+
+
+@lru_cache(1_000)
+def _may_omit(kind: Any) -> bool:
+    """Returns True if the model has an option or a function for its serialization, or a `TypedDict`."""
+    return bool(re.search("'serialization|'typed-dict'", repr(kind.__pydantic_core_schema__)))
 
 
 _as_json_with_models = msgspec.json.Encoder(enc_hook=_json_form).encode

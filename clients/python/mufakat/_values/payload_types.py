@@ -1,17 +1,19 @@
 """The checks of a typed queue: of a payload before it is sent, and of a worker's annotation."""
 
-from itertools import starmap
+from collections.abc import Mapping
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgspec
 
+from .conversion import check_type
 from .encoding import encode
 from .fields import fields_of
-from .forms import as_stored, check_type, from_stored
+from .forms import as_stored, from_stored
+from .parts import DICTS
 
 #: Values of many classes arrive as one of these, so a difference from the sent class proves no mistake.
-_PLAIN = frozenset({NoneType, bool, int, float, str, bytes, bytearray, list, tuple, set, frozenset, dict})
+_PLAIN = frozenset({NoneType, bool, int, float, str, bytes, bytearray, list, tuple, set, frozenset, *DICTS})
 
 
 class _OfTheQueue:
@@ -64,11 +66,12 @@ def _has_classes_of(restored: Any, sent: Any) -> bool:
         # A program need not write the arguments of a generic pydantic model, although they make a subclass.
         if not isinstance(sent, getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind):
             return False
-        fields = ((getattr(restored, name, None), getattr(sent, name, None)) for name in fields_of(kind))
-        return all(starmap(_has_classes_of, fields))
+        for field in fields_of(kind) or ():
+            if not _has_classes_of(getattr(restored, field.name, None), getattr(sent, field.name, None)):
+                return False
     if kind in (list, tuple) and isinstance(sent, list | tuple):
         return all(map(_has_classes_of, restored, sent, strict=False))
-    if kind is dict and isinstance(sent, dict):
+    if kind in DICTS and isinstance(sent, Mapping):
         return all(_has_classes_of(value, sent[key]) for key, value in restored.items() if key in sent)
     return True
 

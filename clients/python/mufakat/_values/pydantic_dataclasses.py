@@ -6,12 +6,14 @@ with the names of the fields instead of their aliases, and with bytes as base64.
 """
 
 import dataclasses
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 import msgspec
 from msgspec import inspect as types
+
+from .type_nodes import class_of, nodes_in, parts_of
 
 #: Converts a decoded JSON value to a type.
 Convert = Callable[[Any, Any], Any]
@@ -22,27 +24,7 @@ def is_pydantic_dataclass(kind: Any) -> bool:
 
 
 def has_pydantic_dataclass(root: types.Type) -> bool:
-    """Returns True if the type or one of its parts is such a dataclass. A type may contain itself."""
-    pending, seen = [root], set()
-    while pending:
-        if id(node := pending.pop()) not in seen:
-            if isinstance(node, types.DataclassType) and is_pydantic_dataclass(_class_of(node)):
-                return True
-            seen.add(id(node))
-            pending += parts_of(node)
-    return False
-
-
-def _class_of(node: types.DataclassType) -> Any:
-    """Returns the class without the arguments of a generic type."""
-    return getattr(node.cls, "__origin__", node.cls)
-
-
-def parts_of(node: types.Type) -> Iterator[types.Type]:
-    yield from (getattr(node, name) for name in ("type", "item_type", "value_type") if hasattr(node, name))
-    yield from getattr(node, "types", ())
-    yield from getattr(node, "item_types", ())
-    yield from (field.type for field in getattr(node, "fields", ()))
+    return any(is_pydantic_dataclass(class_of(node)) for node in nodes_in(root))
 
 
 def with_instances(value: Any, node: types.Type, convert: Convert) -> Any:
@@ -52,7 +34,7 @@ def with_instances(value: Any, node: types.Type, convert: Convert) -> Any:
         for member in parts_of(node):
             value = with_instances(value, member, convert)
         return value
-    if isinstance(node, types.DataclassType) and is_pydantic_dataclass(kind := _class_of(node)):
+    if isinstance(node, types.DataclassType) and is_pydantic_dataclass(kind := class_of(node)):
         return instance_of(kind, value, convert) if isinstance(value, dict) else value
     parts = _types_by_place(value, node)
     if not parts:

@@ -1,14 +1,15 @@
 """Inspects a worker function at its registration: whether a call runs it, and the type of its payload."""
 
+import builtins
 import inspect
 from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from types import SimpleNamespace
-from typing import Any, get_type_hints
+from typing import Any, get_args, get_origin
 
-from .._values.forms import check_type
+from .._values.conversion import check_type
+from .._values.fields import evaluated
 from .._values.payload_types import check_accepts
 
 NOT_RUN = "Calling a function with `yield` does not run it. Remove `yield`, or iterate over it in another function."
@@ -39,46 +40,54 @@ def check_runs(function: Callable[..., Any], name: str) -> None:
 
 def payload_type(function: Callable[..., Any], name: str) -> Any:
     """Returns the annotation of the first parameter, or `Any`. Raises `TypeError` if it cannot serve as a `type`."""
-    parameter = _first_parameter(function)
-    if parameter is None or parameter.annotation is parameter.empty:
-        return Any
-    subject = _subject(parameter, name)
-    try:
-        kind = _resolved(parameter.annotation, _annotated_by(function))
-    except Exception as error:
-        # An annotation can be any expression.
-        raise TypeError(
-            f"{subject} cannot be resolved: {error}. Import or define its names in the module before the worker, "
-            "pass the class as `type`, or pass `type=Any` for plain JSON."
-        ) from error
-    check_type(kind, subject)
-    return kind
+    annotation, subject = _payload_annotation(function, name, {}, ", or pass `type`. `type=Any` gives plain JSON")
+    check_type(annotation, subject)
+    return annotation
 
 
 def check_annotation(function: Callable[..., Any], name: str, kind: Any) -> None:
-    """Raises `TypeError` if the annotation of the first parameter contradicts the type of the queue."""
-    parameter = _first_parameter(function)
-    if parameter is None or parameter.annotation is parameter.empty:
-        return
+    """Raises `TypeError` if the annotation of the first parameter is unreadable, or contradicts the queue's type."""
+    # A module that imports its queue may import the queue's classes only for type checkers.
+    annotation, subject = _payload_annotation(function, name, _classes_in(kind), "")
+    check_accepts(annotation, kind, subject)
+
+
+def _classes_in(kind: Any) -> dict[str, Any]:
+    found = {each.__name__: each for each in (kind, *getattr(kind, "__mro__", ())) if hasattr(each, "__name__")}
+    if origin := get_origin(kind):
+        found = {name: each for part in (origin, *get_args(kind)) for name, each in _classes_in(part).items()}
+    return found
+
+
+def _payload_annotation(
+    function: Callable[..., Any], name: str, other_names: dict[str, Any], other_advice: str
+) -> tuple[Any, str]:
+    """Returns the annotation of the first parameter or `Any`, and its description for an error."""
+    annotated = _annotated_by(function)
     try:
-        annotation = _resolved(parameter.annotation, _annotated_by(function))
-    except Exception:
-        # The conversion does not need the annotation, so its names may exist only for type checkers.
-        return
-    check_accepts(annotation, kind, _subject(parameter, name))
-
-
-def _subject(parameter: inspect.Parameter, name: str) -> str:
-    return f"The annotation of `{parameter.name}` in the worker {name}"
-
-
-def _first_parameter(function: Callable[..., Any]) -> inspect.Parameter | None:
+        parameters = signature_of(function).parameters.values()
+    except Exception as error:
+        if isinstance(error, ValueError) and not hasattr(annotated, "__code__"):
+            # Some built-in functions have no signature.
+            return Any, name
+        # Python evaluates all annotations of a function together, so one that raises an error hides the others.
+        raise TypeError(
+            f"The signature of the worker {name} cannot be read: {error}. Correct its annotations{other_advice}. "
+            'For example, write `"Name | None"` instead of `"Name" | None`.'
+        ) from error
+    first = next(iter(parameters), None)
+    is_positional = first is not None and first.kind in (first.POSITIONAL_ONLY, first.POSITIONAL_OR_KEYWORD)
+    if first is None or not is_positional or first.annotation is first.empty:
+        return Any, name
+    subject = f"The annotation of `{first.name}` in the worker {name}"
     try:
-        first = next(iter(signature_of(function).parameters.values()), None)
-    except TypeError, ValueError:
-        # Some built-in functions have no signature.
-        return None
-    return first if first and first.kind in (first.POSITIONAL_ONLY, first.POSITIONAL_OR_KEYWORD) else None
+        return _resolved(first.annotation, annotated, other_names), subject
+    except Exception as error:
+        # An annotation can be any expression.
+        raise TypeError(
+            f"{subject} cannot be resolved: {error}. Import or define its names in the module before the "
+            f"worker{other_advice}."
+        ) from error
 
 
 def _called_by(function: Any) -> Any:
@@ -99,10 +108,10 @@ def _annotated_by(function: Any) -> Any:
     return function if inspect.isroutine(function) else _annotated_by(_called_by(function))
 
 
-def _resolved(annotation: Any, function: Any) -> Any:
-    """Evaluates only this annotation, because the others may use names that exist only for type checkers."""
-    local = {each.__name__: each for each in getattr(function, "__type_params__", ())}
+def _resolved(annotation: Any, function: Any, other_names: dict[str, Any]) -> Any:
+    module = getattr(function, "__globals__", {})
+    local = {name: each for name, each in other_names.items() if name not in module and name not in vars(builtins)}
+    local |= {each.__name__: each for each in getattr(function, "__type_params__", ())}
     with suppress(TypeError, ValueError):
         local |= inspect.getclosurevars(function).nonlocals
-    alone: Any = SimpleNamespace(__annotations__={"payload": annotation})
-    return get_type_hints(alone, getattr(function, "__globals__", {}), local, include_extras=True)["payload"]
+    return evaluated(annotation, module, local)

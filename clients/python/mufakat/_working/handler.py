@@ -17,7 +17,7 @@ from .._connection.calls import Calls
 from .._consuming.source import Source
 from .._runtime.threads import Call, Threads
 from .._values.arguments import seconds
-from .._values.forms import as_type
+from .._values.conversion import as_type
 from ..backoff import Backoff
 from .annotations import NOT_RUN
 from .time_limit import TimeLimit
