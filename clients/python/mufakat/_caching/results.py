@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from .._values.conversion import as_type
 from .._values.encoding import encode, encode_set_fields, is_model
 from .._values.forms import as_stored, from_stored
 from .functions import annotations_of, resolved, unbound
@@ -45,7 +46,8 @@ class ResultType:
         for choice in self.choices:
             try:
                 is_text = type(value) is str and _is_text_class(choice)
-                restored = choice(value) if is_text else from_stored(value, choice)
+                # A `TypedDict` that kept its unknown keys would pass for any other member of a union.
+                restored = choice(value) if is_text else as_type(from_stored(value), choice, len(self.choices) == 1)
                 # A conversion ignores unknown fields, so it would also accept another member of a union.
                 if len(self.choices) == 1 or msgspec.json.decode(encode_set_fields(_stored(restored))) == value:
                     return restored

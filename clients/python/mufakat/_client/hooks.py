@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from .._values.arguments import text
 from .._values.encoding import encode
-from .._values.forms import check_parts
+from .._values.parts import check_parts
 from ..errors import Refused
 
 #: `Calls.ask`, or a function like it.
