@@ -38,6 +38,8 @@ from types import TracebackType
 from typing import Any, Literal, Protocol
 from uuid import uuid4
 
+from ._runtime.tasks import start_task
+
 #: The package that provides the nodes.
 SERVER = "mufakat-server"
 #: The Raft groups of a cluster. Each has its own leader.
@@ -169,7 +171,7 @@ class Cluster:
 
     async def __aenter__(self) -> AsyncCluster:
         self._begin()
-        starting = asyncio.create_task(asyncio.to_thread(self._start_all))
+        starting = start_task(asyncio.to_thread(self._start_all))
         try:
             await asyncio.wait([starting])
             starting.result()

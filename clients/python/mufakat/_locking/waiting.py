@@ -11,6 +11,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from .._runtime.clock import now_s
+from .._runtime.tasks import start_task
 
 #: Maximum `wait` of one request.
 WAIT_SECONDS_MAX = 3600.0
@@ -38,7 +39,7 @@ async def wait_for_lock(
             if left_s <= WAIT_SECONDS_MAX:
                 return Response(await ask(left_s), asked_s)
             requests = [each for each in requests if not each.done()]
-            requests.append(newest := asyncio.create_task(ask(WAIT_SECONDS_MAX), name=f"mufakat waits for {key}"))
+            requests.append(newest := start_task(ask(WAIT_SECONDS_MAX), name=f"mufakat waits for {key}"))
             newest.add_done_callback(_retrieve_exception)
             await asyncio.wait({newest}, timeout=WAIT_SECONDS_MAX * OVERLAP_SHARE)
             if not newest.done():

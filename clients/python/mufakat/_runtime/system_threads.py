@@ -17,6 +17,8 @@ from importlib import import_module
 from threading import Condition, Thread
 from typing import Any
 
+from .tasks import start_task
+
 
 def has_greenlets() -> bool:
     """Returns True if gevent has patched `threading`. A server may do that after this module was imported."""
@@ -111,7 +113,7 @@ class Hub:
 
         def start() -> None:
             nonlocal task
-            task = loop.create_task(work)
+            task = start_task(work)
             task.add_done_callback(lambda _: watcher.send())
 
         def finish() -> None:

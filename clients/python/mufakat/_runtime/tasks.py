@@ -1,4 +1,4 @@
-"""Task helpers: background tasks that outlive their caller, and cancellation of an `async with` block."""
+"""Task helpers: the start of a task, background tasks, and cancellation of an `async with` block."""
 
 import asyncio
 import logging
@@ -13,6 +13,32 @@ from ..errors import MufakatError
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
+def start_task[Result](
+    work: Coroutine[Any, Any, Result], *, name: str | None = None, group: asyncio.TaskGroup | None = None
+) -> asyncio.Task[Result]:
+    """Creates a task that runs only after this call has returned, even with `asyncio.eager_task_factory`.
+
+    The library creates all its tasks here. So a caller can always store the task and update its own state first.
+    """
+    loop = asyncio.get_running_loop()
+    create = loop.create_task if group is None else group.create_task
+    if loop.get_task_factory() is None:
+        return create(work, name=name)
+    is_eager = True
+
+    # `eager_start=False` would be simpler, but uvloop 0.22 and some task factories reject that argument.
+    async def later() -> Result:
+        if is_eager:
+            await asyncio.sleep(0)
+        return await work
+
+    task = create(later(), name=name)
+    is_eager = False
+    # If the task is cancelled before its start, Python would warn that `work` was never awaited.
+    task.add_done_callback(lambda _: work.close())
+    return task
+
+
 class Background:
     """Keeps references to background tasks, logs their errors, and waits for them at shutdown."""
 
@@ -20,7 +46,7 @@ class Background:
         self._tasks: set[asyncio.Task[object]] = set()
 
     def start[Result](self, work: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
-        task = asyncio.create_task(work, name=name)
+        task = start_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._on_done)
         return task

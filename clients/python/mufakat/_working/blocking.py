@@ -6,6 +6,7 @@ from inspect import iscoroutinefunction
 from threading import Event, Thread
 
 from .._client.base import ClientBase
+from .._runtime.tasks import start_task
 from .._runtime.threads import Portal
 from ..errors import Unavailable
 from . import sigterm
@@ -25,7 +26,7 @@ def run_blocking(portal: Portal, client: ClientBase, drain: float, stop: Event |
         return Run(client, client.workers, drain)
 
     async def see() -> None:
-        running.append(task := asyncio.create_task(run.run()))
+        running.append(task := start_task(run.run()))
         await asyncio.wait(running)
         await task
 

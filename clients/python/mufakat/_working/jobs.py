@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
+from .._runtime.tasks import start_task
 from ..messages import Message
 
 
@@ -15,7 +16,7 @@ class Jobs:
         self.running: dict[asyncio.Task[None], Message[Any]] = {}
 
     def start(self, message: Message[Any], work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        task = self._group.create_task(work, name=f"{name} {message.id}")
+        task = start_task(work, name=f"{name} {message.id}", group=self._group)
         self.running[task] = message
         task.add_done_callback(self.running.pop)
         return task

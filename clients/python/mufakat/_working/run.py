@@ -18,6 +18,7 @@ from typing import Any
 
 from .._client.base import ClientBase
 from .._locking.exiting import EXIT_CODE
+from .._runtime.tasks import start_task
 from .._runtime.threads import Threads
 from .._values.arguments import seconds
 from ..errors import MufakatError
@@ -123,14 +124,14 @@ class Run:
                 async with asyncio.TaskGroup() as group:
                     jobs, receiving = Jobs(group), []
                     # This task is not in the group, because it must work while the group waits for the jobs.
-                    stack.callback(asyncio.create_task(self._abandon(jobs), name="mufakat waits for the exit").cancel)
+                    stack.callback(start_task(self._abandon(jobs), name="mufakat waits for the exit").cancel)
                     if stop is not None:
-                        receiving.append(group.create_task(self._stop_at(stop)))
+                        receiving.append(start_task(self._stop_at(stop), group=group))
                     for handler in self._handlers if self._stopped_s is None else ():
                         # Workers could occupy the few threads of the loop's default executor, and block DNS lookups.
                         threads = stack.enter_context(closing(Threads(handler.concurrency, handler.name)))
-                        receiving.append(group.create_task(self._warn_of_lower_limit(handler)))
-                        receiving.append(group.create_task(self._receive(handler, threads, jobs)))
+                        receiving.append(start_task(self._warn_of_lower_limit(handler), group=group))
+                        receiving.append(start_task(self._receive(handler, threads, jobs), group=group))
                     await self._stopping.wait()
                     for task in receiving:
                         task.cancel()
