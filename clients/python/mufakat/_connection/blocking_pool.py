@@ -15,6 +15,7 @@ from msgspec import Struct, field
 
 from .._runtime.clock import now_s
 from .._runtime.system_threads import in_new_thread
+from .._runtime.tasks import start_task
 from .._values.encoding import encode
 from ..backoff import Backoff
 from .blocking_socket import REQUEST_BYTES_MAX, REQUEST_ID, BlockingSocket
@@ -124,7 +125,7 @@ class BlockingPool:
     def _grow(self) -> None:
         if self._link.is_open and not self._is_opening and len(self._keepers) < SOCKETS_MAX:
             self._is_opening = True
-            task = asyncio.create_task(self._keep_socket(), name=f"mufakat keeps a socket to {self._link.address}")
+            task = start_task(self._keep_socket(), name=f"mufakat keeps a socket to {self._link.address}")
             self._keepers.add(task)
             task.add_done_callback(self._keepers.discard)
 

@@ -18,6 +18,7 @@ from math import inf
 from typing import Any
 
 from .._runtime.clock import now_s
+from .._runtime.tasks import start_task
 from ..backoff import Backoff
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 from .blocking_pool import FirstAttempt
@@ -185,7 +186,7 @@ class Breaker:
 
     def _start_probing(self) -> None:
         if self._probe_task is None or self._probe_task.done():
-            self._probe_task = asyncio.create_task(self._probe(), name=f"mufakat probe: {self._name}")
+            self._probe_task = start_task(self._probe(), name=f"mufakat probe: {self._name}")
 
     async def _probe(self) -> None:
         """Sends probes for as long as a slow call is waiting or the group is unavailable."""

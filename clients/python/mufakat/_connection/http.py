@@ -23,6 +23,7 @@ from aiohttp import (
     ConnectionTimeoutError,
 )
 
+from .._runtime.tasks import start_task
 from .._values.encoding import encode
 from .link import (
     ANSWER_SECONDS,
@@ -190,7 +191,7 @@ class HttpLink:
         ask = self._poll if wait else self._ask
         if undo is None:
             return await ask(operation, body, key, seconds, wait)
-        asking = asyncio.create_task(ask(operation, body, key, seconds, wait), name=f"mufakat calls {operation}")
+        asking = start_task(ask(operation, body, key, seconds, wait), name=f"mufakat calls {operation}")
         try:
             # Unlike `asyncio.shield`, this does not log a later failure of the task.
             await asyncio.wait([asking])
@@ -250,7 +251,7 @@ class HttpLink:
     def _on_late(self, timeout: asyncio.Timeout) -> None:
         self._late[timeout] = None
         if self._probing is None:
-            self._probing = asyncio.create_task(self._probe(), name=f"mufakat probes {self.address}")
+            self._probing = start_task(self._probe(), name=f"mufakat probes {self.address}")
 
     async def _probe(self) -> None:
         loop, failures = asyncio.get_running_loop(), 0
@@ -347,7 +348,7 @@ class HttpEvents(Events):
         self._task: asyncio.Task[None] | None = None
 
     def begin(self, source: AsyncIterator[dict[str, Any]]) -> asyncio.Task[None]:
-        self._task = asyncio.create_task(self._take(source), name="mufakat fetches events")
+        self._task = start_task(self._take(source), name="mufakat fetches events")
         return self._task
 
     def allow(self, count: int) -> None:

@@ -19,6 +19,7 @@ from random import random
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from .._runtime.tasks import start_task
 from ..backoff import Backoff
 from ..errors import Refused
 from .blocking_pool import BlockingPool
@@ -254,7 +255,7 @@ class Nodes:
             return
         for group, node in self._chosen.items():
             if node.is_sick and group not in self._moving:
-                self._moving[group] = asyncio.create_task(self._move(group), name=f"mufakat moves {group}")
+                self._moving[group] = start_task(self._move(group), name=f"mufakat moves {group}")
         healthy = {group for group, node in self._chosen.items() if not node.is_sick}
         for node in self._nodes.values():
             for events in node.link.subscriptions if node.link is not None and node.is_sick else ():
@@ -281,7 +282,7 @@ class Nodes:
         """Connects to the healthy node of the group that responds first. Returns None if there is no such node."""
         now_s = asyncio.get_running_loop().time()
         nodes = [node for node in self._candidates(group) if node is not sick and node.avoided_until_s <= now_s]
-        checks = {asyncio.create_task(self._is_healthy(it), name=f"mufakat checks {it.address}"): it for it in nodes}
+        checks = {start_task(self._is_healthy(it), name=f"mufakat checks {it.address}"): it for it in nodes}
         try:
             while checks:
                 await asyncio.wait(checks, return_when=asyncio.FIRST_COMPLETED)

@@ -9,6 +9,8 @@ from collections import OrderedDict
 from collections.abc import Coroutine
 from typing import Any
 
+from .._runtime.tasks import start_task
+
 
 class Waiters:
     """A line of waiting tasks. Urgent tasks are woken before all others."""
@@ -67,7 +69,7 @@ class SharedTask[Result]:
     """A task that continues if its callers are cancelled."""
 
     def __init__(self, work: Coroutine[Any, Any, Result], name: str) -> None:
-        self.task: asyncio.Task[Result] = asyncio.create_task(work, name=name)
+        self.task: asyncio.Task[Result] = start_task(work, name=name)
         self._ended = Flag()
         self.task.add_done_callback(self._on_done)
 

@@ -20,6 +20,7 @@ from typing import Any
 
 import msgspec
 
+from .._runtime.tasks import start_task
 from .._values.encoding import encode
 from .connector import Connector, NotUpgraded, Socket
 from .frames import PING, PONG, TEXT
@@ -147,7 +148,7 @@ class WebSocketLink:
         self._watch_due_s = 0.0
         self._lost: NodeLost | None = None
         self._closing: asyncio.Task[object] | None = None
-        self._reading = asyncio.create_task(self._read(), name=f"mufakat reads {address}")
+        self._reading = start_task(self._read(), name=f"mufakat reads {address}")
 
     @property
     def is_open(self) -> bool:
@@ -296,7 +297,7 @@ class WebSocketLink:
         else:
             self._outgoing[number] = data
         if self._writing is None:
-            self._writing = asyncio.create_task(self._write(), name=f"mufakat writes to {self.address}")
+            self._writing = start_task(self._write(), name=f"mufakat writes to {self.address}")
         self._watch_silence()
 
     def _watch_silence(self) -> None:
@@ -341,7 +342,7 @@ class WebSocketLink:
                         self._answer(number, status, body)
                 elif message.type == PING:
                     # Do not wait here. A node reads no more while many of its responses are unread.
-                    self._ponging = asyncio.create_task(self._pong(message.data), name="mufakat sends a pong")
+                    self._ponging = start_task(self._pong(message.data), name="mufakat sends a pong")
                 elif message.type != PONG:
                     break
         except errors as error:
@@ -395,7 +396,7 @@ class WebSocketLink:
         if not is_orderly:
             self._socket.reset()
         # Closing also ends the reader task.
-        self._closing = asyncio.create_task(self._socket.close(), name=f"mufakat disconnects from {self.address}")
+        self._closing = start_task(self._socket.close(), name=f"mufakat disconnects from {self.address}")
         if self._watch is not None:
             self._watch.cancel()
         if self._ponging is not None:
@@ -446,7 +447,7 @@ class WebSocketLink:
         # A call that was woken may have ended without using its room.
         self._admit()
         if silent_s >= PING_SECONDS and self._writing is None:
-            self._writing = asyncio.create_task(self._ping(), name=f"mufakat pings {self.address}")
+            self._writing = start_task(self._ping(), name=f"mufakat pings {self.address}")
         self._schedule_check()
 
     async def _ping(self) -> None:
@@ -457,7 +458,7 @@ class WebSocketLink:
         finally:
             self._writing = None
         if self._outgoing or self._large:
-            self._writing = asyncio.create_task(self._write())
+            self._writing = start_task(self._write())
 
 
 class WebSocketEvents(Events):
