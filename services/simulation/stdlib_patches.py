@@ -8,14 +8,14 @@ class, which a test must patch into each module that uses `datetime`.
 import random
 import time
 from asyncio import events
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, tzinfo
 from typing import Any
 
 from mufakat._caching.renewing import Renewal
-from mufakat._runtime.threads import Threads
+from mufakat._runtime.threads import LoopPortal, Threads
 from mufakat._working.loop_watch import LoopWatch
 
 from .world import World
@@ -80,7 +80,16 @@ def threads_of(world: World) -> Iterator[None]:
         world.threads.start(world.loop.process, "pool", run)
         return future
 
+    def wait_there(_: object, work: Coroutine[Any, Any, Any]) -> Any:
+        ended, task = world.threads.of(world.loop.process).event(), world.loop.create_task(work)
+        task.add_done_callback(lambda _: ended.set())
+        ended.wait()
+        return task.result()
+
     with ExitStack() as pools:
+        is_own_thread = _switch_by_loop(world.loop, lambda _: not world.threads.is_current, LoopPortal.is_own_thread)
+        wait = _switch_by_loop(world.loop, wait_there, LoopPortal.wait)
+        pools.enter_context(replaced(LoopPortal, is_own_thread=is_own_thread, wait=wait))
         for pool in (ThreadPoolExecutor, Threads):
             pools.enter_context(replaced(pool, submit=_switch_by_loop(world.loop, submit_there, pool.submit)))
         start_thread = _switch_by_loop(world.loop, lambda _: None, LoopWatch.start_thread)

@@ -43,6 +43,11 @@ class SimulatedThreads:
     def of(self, process: Process) -> ProcessThreads:
         return ProcessThreads(self, process)
 
+    @property
+    def is_current(self) -> bool:
+        """True if the caller is a simulated thread, and False if it is an event loop."""
+        return isinstance(getcurrent(), Thread)
+
     def pause(self, seconds: float) -> bool:
         """Blocks the calling thread for `seconds` and returns False.
 

@@ -17,7 +17,8 @@ WITH_ASYNCIO = {
     "Lock": {"for_leading"},
     "Held": {"guard", "on_closed", "on_lost"},
     "Message": {
-        "conclude", "end_by", "end_through", "fail", "interrupt", "on_entered", "on_lost", "renew", "renew_through",
+        "check_awaited", "conclude", "end_by", "end_through", "fail", "interrupt", "on_entered", "on_lost", "renew",
+        "renew_through",
     },
 }  # fmt: skip
 

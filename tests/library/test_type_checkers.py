@@ -44,6 +44,14 @@ def for_mail(mail: Mail, copies: int = 1) -> int: return 0
 async def for_edits(edit: Edit) -> int: return 0
 def for_crops(crop: Crop) -> int: return 0
 def for_anything(payload: object) -> int: return 0
+
+async def job_in_a_task() -> None:
+    assert_type(await mufakat.current_message().ack(), bool)
+    mufakat.current_message().ack()  # wrong
+
+def job_in_a_thread() -> None:
+    assert_type(mufakat.sync.current_message(), mufakat.sync.Message[Any])
+    assert_type(mufakat.sync.current_message().ack(), bool)
 """
 #: The `type` of a queue, then a right and a wrong payload, and then a right and a wrong function for its payloads.
 TYPES = [

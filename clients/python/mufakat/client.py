@@ -11,6 +11,7 @@ from ._client.base import TIMEOUT_SECONDS, ClientBase
 from ._connection.sessions import HttpConnector
 from ._consuming.source import source_of
 from ._queueing.sending import send_all
+from ._runtime.awaiting import methods_must_be_awaited
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .caches import Cache
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
 
+@methods_must_be_awaited
 class Client(ClientBase):
     """An asyncio client for a cluster. It connects on the first call. `connect` creates it.
 

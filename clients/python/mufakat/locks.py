@@ -26,6 +26,7 @@ from ._locking.owners import Caller, is_other_thread
 from ._locking.waiting import wait_for_lock
 from ._locking.watching import LockHolder as LockHolder
 from ._locking.watching import watch_holders
+from ._runtime.awaiting import methods_must_be_awaited
 from ._runtime.clock import now_s
 from ._runtime.tasks import Body
 from ._values.arguments import seconds, text
@@ -59,6 +60,7 @@ def lost_error(key: str) -> LockLost:
     return LockLost(f"The lock `{key}` was lost before the block ended; another owner may hold it.")
 
 
+@methods_must_be_awaited
 class Held(Holder):
     """A held lock, or several locks that were acquired together. It is lost as soon as any of the locks is lost.
 
@@ -306,6 +308,7 @@ class Held(Holder):
         self._renewer.remove(self)
 
 
+@methods_must_be_awaited
 class Lock:
     """A lock for use in an `async with`. Many tasks can use the same object concurrently.
 

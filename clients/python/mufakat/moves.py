@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Any
 
 from ._client.base import ClientBase
+from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import text
 from .errors import Refused, error_of
 from .queue_admin import subject_of
@@ -38,6 +39,7 @@ class Move:
     group: str | None = None
 
 
+@methods_must_be_awaited
 class Moving:
     """Mixin that adds moves to `Queue`."""
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from ._client.base import ClientBase
 from ._queueing.sweeps import Progress, sweep
+from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import check_limit, group_of, several
 from ._values.forms import from_stored
 from .errors import Refused, error_of
@@ -96,6 +97,7 @@ def subject_of(queue: str, group: str | None) -> dict[str, Any]:
     return {"queue": queue} if group is None else {"queue": queue, "group": group_of(group)}
 
 
+@methods_must_be_awaited
 class DeadLetters:
     """The dead letters of one queue: the messages that were rejected or failed too often. `Queue.dead` has it."""
 
@@ -150,6 +152,7 @@ class DeadLetters:
         return int(answer["moved"])
 
 
+@methods_must_be_awaited
 class Administering:
     """Mixin that adds settings, statistics, purge and delete to `Queue`."""
 

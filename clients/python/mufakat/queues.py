@@ -13,6 +13,7 @@ from typing import Any, Literal, Protocol, overload
 from ._client.base import ClientBase
 from ._consuming.message import ack_many
 from ._queueing.sending import enqueue
+from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import concurrency_of, key_of, seconds, several_payloads, text
 from ._values.conversion import check_type
 from ._values.forms import BATCH_MAX, batches, checked_batches
@@ -46,6 +47,7 @@ class WorkerFunction[Taken, **Arguments](Protocol):
     def __call__(self, payload: Taken, /) -> Any: ...
 
 
+@methods_must_be_awaited
 class Receiving[Carried = Any]:
     """The methods that receive messages. `Queue` and `Queues` share them."""
 
@@ -212,6 +214,7 @@ class Queues[Carried = Any](Receiving[Carried]):
     """
 
 
+@methods_must_be_awaited
 class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried], Moving):
     """A message queue. Use `Client.queue` to create it.
 
@@ -407,6 +410,7 @@ def _moment(at: datetime) -> str:
     return at.astimezone(UTC).isoformat()
 
 
+@methods_must_be_awaited
 class Worker[**Arguments]:
     """Calls a function with the payload of each message. `Queue.worker` or `Queues.worker` creates it.
 

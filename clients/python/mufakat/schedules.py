@@ -6,6 +6,7 @@ from typing import Any, Literal
 
 from ._client.base import ClientBase
 from ._connection.unsupported import NOT_UPGRADED, is_unknown
+from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import seconds, text
 from ._values.forms import from_stored
 from ._values.payload_types import stored_payload
@@ -49,6 +50,7 @@ class Schedule:
     dedup: ScheduleDedup = "until_done"
 
 
+@methods_must_be_awaited
 class Scheduling[Carried = Any]:
     """Mixin that adds schedules to `Queue`."""
 

@@ -31,9 +31,9 @@ from ._sync.queues import DeadLetters as DeadLetters
 from ._sync.queues import Message as Message
 from ._sync.queues import Queue as Queue
 from ._sync.queues import Queues as Queues
+from ._sync.queues import current_message as current_message
 from ._values.arguments import several
 from ._working.blocking import run_blocking
-from ._working.job_runner import current_message as current_message
 from ._working.run import DRAIN_SECONDS
 from .backoff import Backoff
 from .caches import Change as Change

@@ -23,6 +23,7 @@ OURS = """
 mufakat mufakat.backoff mufakat.errors
 mufakat._client* mufakat._locking mufakat._locking.acquisitions mufakat._locking.hold_checks mufakat._locking.owners
 mufakat._locking.renewals mufakat._runtime mufakat._runtime.clock mufakat._runtime.system_threads
+mufakat._runtime.awaiting
 mufakat._runtime.tasks mufakat._values mufakat._values.arguments mufakat._values.encoding mufakat._values.fields
 mufakat._values.conversion mufakat._values.forms mufakat._values.losses mufakat._values.parts
 mufakat._values.pydantic_dataclasses mufakat._values.type_nodes

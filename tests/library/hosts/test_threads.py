@@ -57,6 +57,16 @@ watch, hubs = asyncio.run(create()), []
 system_threads.start_thread(lambda: (watch._watch(), hubs.append(gevent.hub._get_hub())), "helper")()
 assert hubs == [None], hubs
 """,
+    "settle_the_message_of_their_job": """
+queue, stop = mk.queue(key), threading.Event()
+@queue.worker
+def job(_):
+    stop.set()
+    assert mufakat.sync.current_message().reject()
+queue.send(1)
+mk.run(stop=stop)
+assert queue.stats()["dead"] == 1
+""",
     "stop_waiting_at_a_timeout": """
 with mk.lock(key):
     assert gevent.spawn(gevent.with_timeout, 0.1, mk.lock(key).acquire, timeout_value="late").get() == "late"

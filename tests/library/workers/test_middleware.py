@@ -3,8 +3,7 @@
 import asyncio
 import subprocess
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import wraps
 from pathlib import Path
@@ -23,10 +22,9 @@ from mufakat.opentelemetry import Tracing
 from tests.helpers import code_blocks, eventually
 from tests.library.queue_tools import has_stats, simulated
 from tests.library.scripted import concurrently
-from tests.library.senders import SyncSender, both_clients
+from tests.library.senders import both_clients, running
 
 OPENTELEMETRY, SHOP, SENTRY, PROMETHEUS = code_blocks("guides/tracing.md", "python")
-ONCE = mufakat.Backoff(max_attempts=1)
 #: What a job raises, by its payload.
 ERRORS = {
     "failed": lambda: KeyError("no customer"),
@@ -53,23 +51,6 @@ def as_job(request):
         return call
 
     return as_async if request.param == "async" else lambda function: function
-
-
-@asynccontextmanager
-async def running(client, name, function, **options) -> AsyncIterator[None]:
-    """Runs the function as a worker of either client, and closes the client afterwards."""
-    try:
-        if isinstance(client, SyncSender):
-            client.wrapped.queue(name).worker(retry=ONCE, **options)(function)
-            working = client.wrapped.begin(lambda inner: inner.run())
-            yield
-            working.cancel()
-        else:
-            client.queue(name).worker(retry=ONCE, **options)(function)
-            async with concurrently(client.run()):
-                yield
-    finally:
-        await client.close()
 
 
 # The hook

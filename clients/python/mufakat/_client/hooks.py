@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Protocol
 
+from .._runtime.awaiting import AwaitCheck
 from .._values.arguments import text
 from .._values.encoding import encode
 from .._values.parts import check_parts
@@ -126,6 +127,7 @@ async def _ask_either(
 def _entered(hooks: Iterable[Callable[[Any], AbstractContextManager[object]]], subject: object) -> ExitStack:
     with ExitStack() as stack:
         for hook in hooks:
+            check = AwaitCheck()
             try:
                 manager = hook(subject)
                 manager.__enter__()
@@ -133,13 +135,23 @@ def _entered(hooks: Iterable[Callable[[Any], AbstractContextManager[object]]], s
                 logger.exception("the middleware %r failed at its start, and is skipped", hook)
             else:
                 stack.push(partial(_exit, hook, manager))
+            finally:
+                _log_dropped(hook, check)
         return stack.pop_all()
 
 
 def _exit(hook: object, manager: AbstractContextManager[object], *details: Any) -> None:
     """Ignores the result of `__exit__`, because a swallowed error would acknowledge a failed job."""
+    check = AwaitCheck()
     try:
         manager.__exit__(*details)
     except Exception as error:
         if error is not details[1]:
             logger.exception("the middleware %r failed at its end", hook)
+    finally:
+        _log_dropped(hook, check)
+
+
+def _log_dropped(hook: object, check: AwaitCheck) -> None:
+    if dropped := check.end():
+        logger.error("the middleware %r has failed, because it cannot await: %s", hook, dropped)

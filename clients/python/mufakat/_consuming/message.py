@@ -15,6 +15,7 @@ from .._client.hooks import Ask, ask_observed
 from .._client.isolation import Isolation
 from .._connection.calls import Calls
 from .._connection.unsupported import is_unknown
+from .._runtime.awaiting import AwaitCheck, methods_must_be_awaited
 from .._runtime.tasks import Body
 from .._values.arguments import seconds, several, text
 from .._values.forms import BATCH_MAX
@@ -93,9 +94,12 @@ class Receiver(Protocol):
     def discard_soon(self, delivery: Mapping[str, str]) -> None: ...
 
 
+@methods_must_be_awaited
 class Message[Payload]:
     """A delivered message. `async with` acknowledges it when the body succeeds. If the body raises, the message is
     redelivered later, or treated as a `Reject`, `Snooze` or `Hold` asks. Each exception propagates.
+
+    The block raises `RuntimeError` if its body has called an `async` method of the library without awaiting it.
 
     Attributes:
         id: the message id, which is the same in each delivery.
@@ -147,6 +151,7 @@ class Message[Payload]:
         #: The latest request to settle the message.
         self._settling: Settling | None = None
         self._body: Body | None = None
+        self._await_check: AwaitCheck | None = None
         self.outcome: Outcome | None = None
         #: True once the program has entered a `with` block that will settle the message.
         self.is_entered: bool = False
@@ -188,6 +193,7 @@ class Message[Payload]:
                 such a block after one visibility timeout. Without `then`, see `OutcomeUnknown`.
             OutcomeUnknown: the client repeats the request in the background, until you call `nack` or `reject`.
         """
+        self.check_awaited()
         drafts = [*map(_body_of, several(then, "then"))]
         return await self._end("queue.ack", {"then": drafts} if drafts else {})
 
@@ -229,7 +235,7 @@ class Message[Payload]:
         self._consumer.isolation.enter(self)
 
     async def __aenter__(self) -> Message[Payload]:
-        self._body = Body()
+        self._body, self._await_check = Body(), AwaitCheck()
         self.on_entered()
         if self._lost:
             self._body.stop()
@@ -238,14 +244,26 @@ class Message[Payload]:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        assert self._body is not None, "`__aenter__` was called"
+        assert self._body is not None and self._await_check is not None, "`__aenter__` was called"
         is_stopped = self._body.end(error)
+        if (dropped := self._await_check.end()) and error is None:
+            await self._leave(_never_awaited(dropped))
+            raise _never_awaited(dropped)
+        await self._leave(error)
+        # If the message was lost, its `with` block was cancelled. Returning True hides that cancellation.
+        return is_stopped
+
+    def check_awaited(self) -> None:
+        """Raises `RuntimeError` if the body of `async with` has dropped a coroutine of the library so far."""
+        if self._await_check is not None and (dropped := self._await_check.take_dropped()):
+            self.has_succeeded = False
+            raise _never_awaited(dropped)
+
+    async def _leave(self, error: BaseException | None) -> None:
         if self._is_cancelled:
             self._discard()
         elif not self._has_ended and not self._lost:
             await self.end_by(error)
-        # If the message was lost, its `with` block was cancelled. Returning True hides that cancellation.
-        return is_stopped
 
     def conclude(self, error: BaseException | None) -> Outcome:
         """Decides the outcome of the job from the error that has ended it. None means that it has returned."""
@@ -425,7 +443,10 @@ class Message[Payload]:
     async def end_through(self, calls: Calls, delay: float) -> None:
         """Settles the message from another thread, because the process is about to end. An unfinished message is
         requeued after `delay`, and uses up no attempt. Has no effect if the cluster has an earlier settlement."""
-        if self.has_succeeded:
+        # The event loop may not have seen yet that a thread has returned without completing its calls.
+        is_prevented = self._settling is not None and bool(self._settling.obstacle)
+        has_dropped = self._await_check is not None and self._await_check.has_unstarted
+        if self.has_succeeded and not is_prevented and not has_dropped:
             await calls.ask("queue.ack", self._named)
         else:
             started = {} if self.stage == "buffered" else {"interrupted": True}
@@ -493,6 +514,13 @@ async def ack_many(client: ClientBase, messages: Iterable[Message[Any]]) -> list
             settling.has_failed = True
         raise
     return [await each._known_result("queue.ack", None) for each in given]
+
+
+def _never_awaited(dropped: str) -> RuntimeError:
+    return RuntimeError(
+        f"{dropped} Add `await`. In a function without `async`, use `mufakat.sync.current_message()` and a client of "
+        "`mufakat.sync`."
+    )
 
 
 def _outcome_of_request(settling: Settling) -> Outcome:

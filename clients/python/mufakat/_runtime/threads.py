@@ -26,7 +26,7 @@ from time import monotonic
 from typing import Any
 from weakref import WeakSet
 
-from ..errors import Unavailable
+from ..errors import OutcomeUnknown, Unavailable
 from .system_threads import Hub, check_no_eventlet, has_greenlets, original, start_thread
 
 #: Under gevent: the hub of the thread that called the sync client.
@@ -38,6 +38,8 @@ OWN_THREAD_ERROR = (
 )
 
 
+#: A thread that waits for the event loop of its job checks at this interval whether that loop was closed.
+CLOSED_CHECK_SECONDS = 1.0
 #: A thread of a pool ends after this time without work.
 IDLE_SECONDS = 10.0
 #: The number of ended threads whose thread-local objects may wait for the garbage collector; see `_Leftovers`.
@@ -74,10 +76,13 @@ class Call[Result]:
         return self._has_ended
 
     def result(self) -> Result:
-        """Returns the result of the ended function, or raises its error."""
+        """Returns the result of the ended function, or raises its error. Call it only once."""
         assert self._has_ended, "`wait` has returned True"
         if self._error is None:
-            return self._result
+            # The thread may still have this object, and must not delay the release of the result.
+            result = self._result
+            del self._result
+            return result
         try:
             raise self._error
         finally:
@@ -446,6 +451,42 @@ class Portal:
         except BaseException:
             future.cancel()
             raise
+
+
+class LoopPortal:
+    """Runs coroutines for the threads of jobs, in the event loop that creates this object."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._process = os.getpid()
+
+    def is_own_thread(self) -> bool:
+        return asyncio._get_running_loop() is self._loop
+
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
+        """Like `Portal.run`. A forked child has no such loop, so it gets `RuntimeError`."""
+        if self._process != os.getpid():
+            work.close()
+            raise RuntimeError("A forked child cannot use the message of its parent's job.")
+        if self.is_own_thread():
+            work.close()
+            raise RuntimeError("A blocking call in the worker's event loop would deadlock. Make it in a thread.")
+        return self.wait(work)
+
+    def wait[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
+        """A simulation replaces this method and `is_own_thread`."""
+        try:
+            future = (Hub().run if has_greenlets() else asyncio.run_coroutine_threadsafe)(work, self._loop)
+        except RuntimeError:
+            work.close()
+            raise Unavailable("The client was closed.") from None
+        # A loop that closes drops the callbacks that have not run, so the future may never end.
+        while not future.done() and not self._loop.is_closed():
+            with suppress(TimeoutError, CancelledError):
+                future.exception(CLOSED_CHECK_SECONDS)
+        if not future.done() or future.cancelled():
+            raise OutcomeUnknown("The worker's event loop has ended during the call.", reason="outcome_unknown")
+        return future.result()
 
 
 _portals: WeakSet[Portal] = WeakSet()

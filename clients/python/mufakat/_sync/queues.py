@@ -5,16 +5,17 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from types import TracebackType
-from typing import Any, overload
+from typing import Any, cast, overload
 
 import mufakat
 
 from .._client.hooks import ask_observed
 from .._queueing.sweeps import Progress
-from .._runtime.threads import Portal
+from .._runtime.threads import LoopPortal, Portal
 from .._values.arguments import key_of, several, several_payloads
 from .._values.payload_types import OF_THE_QUEUE
 from .._working.annotations import ANNOTATION
+from .._working.job_runner import current_job
 from ..backoff import Backoff
 from ..holds import Scope
 from ..messages import RETRY, Draft
@@ -28,7 +29,7 @@ from .calls import BlockingCalls, finished
 class Message[Payload]:
     """A delivered message; see `mufakat.Message`."""
 
-    def __init__(self, portal: Portal, message: mufakat.Message[Payload]) -> None:
+    def __init__(self, portal: Portal | LoopPortal, message: mufakat.Message[Payload]) -> None:
         self.id: str = message.id
         self.payload = message.payload
         self.delivery: int = message.delivery
@@ -93,6 +94,19 @@ class Message[Payload]:
         # A forked child must not settle the message of its parent.
         if not self.has_ended and self._message.is_held and self._process == os.getpid():
             self._portal.run(self._message.end_by(error))
+
+
+def current_message() -> Message[Any]:
+    """Returns the message of the calling job with blocking methods, under either client.
+
+    It is meant for a function without `async`. Nothing may block the event loop, so there it returns the result of
+    `mufakat.current_message`.
+
+    Raises:
+        RuntimeError: no worker has called this code.
+    """
+    message, portal = current_job()
+    return cast(Message[Any], message) if portal.is_own_thread() else Message(portal, message)
 
 
 class DeadLetters:

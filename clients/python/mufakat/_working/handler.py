@@ -19,6 +19,8 @@ from .._runtime.threads import Call, Threads
 from .._values.arguments import seconds
 from .._values.conversion import as_type
 from ..backoff import Backoff
+from ..holds import Hold
+from ..outcomes import Reject, Snooze
 from .annotations import NOT_RUN
 from .time_limit import TimeLimit
 
@@ -155,7 +157,12 @@ def _repeat_cancellation() -> None:
 
 
 def _check_has_run(result: Any) -> None:
-    """Fails the attempt of a generator function that a decorator or a lambda has hidden from the registration."""
+    """Fails the attempt if its result shows that the function has not done what it was meant to do."""
+    if result is None:
+        return
+    if isinstance(result, (Hold, Reject, Snooze)):
+        raise TypeError(f"The worker has returned `{type(result).__name__}`, which has no effect. Raise it instead.")
+    # A decorator or a lambda has hidden a generator function from the registration.
     if isinstance(result, (GeneratorType, AsyncGeneratorType)) and not isawaitable(result):
         raise TypeError(f"The worker has returned a generator. {NOT_RUN}")
 

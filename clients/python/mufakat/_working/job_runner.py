@@ -9,7 +9,7 @@ from typing import Any
 from .._client.base import ClientBase
 from .._client.hooks import around_job
 from .._runtime.tasks import is_failure
-from .._runtime.threads import Threads
+from .._runtime.threads import LoopPortal, Threads
 from ..holds import Hold
 from ..messages import END_SECONDS, Message
 from ..outcomes import Reject, Snooze, outcome_of
@@ -18,19 +18,27 @@ from .loop_watch import LoopWatch
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
-_current: ContextVar[Message[Any]] = ContextVar("mufakat_message")
+#: The message of the running job, and the way from another thread to its event loop.
+_current: ContextVar[tuple[Message[Any], LoopPortal]] = ContextVar("mufakat_job")
 
 
 def current_message() -> Message[Any]:
     """Returns the message that the calling worker function handles, for its `id`, `group` or `is_last_attempt`.
 
+    Its methods must be awaited. In a function without `async`, `mufakat.sync.current_message()` returns the message
+    with blocking methods, under either client.
+
     Raises:
         RuntimeError: no worker has called this code.
     """
-    message = _current.get(None)
-    if message is None:
+    return current_job()[0]
+
+
+def current_job() -> tuple[Message[Any], LoopPortal]:
+    job = _current.get(None)
+    if job is None:
         raise RuntimeError("`current_message` works only while a worker calls its function.")
-    return message
+    return job
 
 
 class JobRunner:
@@ -40,6 +48,7 @@ class JobRunner:
         self._client = client
         self._watch = watch
         self._on_exit = on_exit
+        self._portal = LoopPortal()
         #: Any thread may set this. No function is called afterwards.
         self.is_stopping: bool = False
 
@@ -63,12 +72,13 @@ class JobRunner:
             isolation.last_attempt.after_end(message)
 
     async def _attempt(self, handler: Handler, message: Message[Any], threads: Threads) -> None:
-        _current.set(message)
+        _current.set((message, self._portal))
         try:
             if self._client.middleware:
                 await self._call_observed(handler, message, threads)
             else:
                 await handler.call(message, threads, self._client.calls)
+                message.check_awaited()
         except BaseException as error:
             if not is_failure(error):
                 raise
@@ -84,6 +94,7 @@ class JobRunner:
         with around_job(self._client.middleware, message):
             try:
                 await handler.call(message, threads, self._client.calls)
+                message.check_awaited()
             except BaseException as error:
                 message.conclude(error)
                 raise
