@@ -17,6 +17,7 @@ from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
 from ._caching.results import result_type_of
 from ._client.base import ClientBase
 from ._connection.subscription import Subscription
+from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import seconds, several, text
 from ._values.forms import as_stored, checked_batches, from_stored
 from .errors import Refused
@@ -104,6 +105,7 @@ class Change:
     position: str
 
 
+@methods_must_be_awaited
 class Cache:
     """The cache, or the keys under one prefix. Use `Client.cache` to create it.
 

@@ -27,6 +27,7 @@ from .._locking.acquisitions import Acquisitions
 from .._locking.hold_checks import HoldChecker
 from .._locking.owners import Owners
 from .._locking.renewals import Renewer
+from .._runtime.awaiting import methods_must_be_awaited
 from .._runtime.system_threads import original
 from .._runtime.tasks import Background
 from .._values.arguments import addresses_of, key_of, seconds, token_of
@@ -56,6 +57,7 @@ class Holder:
         """Called at the start of `Client.close`, while requests can still be sent."""
 
 
+@methods_must_be_awaited
 class ClientBase:
     """The state that the locks, queues and caches of one `Client` share."""
 
