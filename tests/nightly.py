@@ -63,6 +63,7 @@ FOLDERS = {
 PARTS: dict[str, Sequence[Command]] = {
     "services": [marked_tests(*(f"--ignore=tests/{name}" for names in FOLDERS.values() for name in names))],
     **{part: [marked_tests(*(f"tests/{name}" for name in names))] for part, names in FOLDERS.items()},
+    "eager": [module("pytest --numprocesses auto --dist loadgroup --eager-tasks tests/library")],
     "seeds": [
         module("tests.simulation --core --seed 21 --seeds 980"),
         module("tests.simulation --seed 2 --seeds 199"),

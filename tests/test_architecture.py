@@ -652,6 +652,15 @@ def test_no_error_is_silently_swallowed():
     assert [f"{module}:{node.lineno}" for module, node in walk(modules()) if swallows(node)] == []
 
 
+def test_the_library_creates_its_tasks_in_one_function():
+    """Otherwise a task would run before its creator continues, if the program uses `asyncio.eager_task_factory`."""
+    others = (module for module in modules(("mufakat",)) if module != "mufakat._runtime.tasks")
+    calls = [(module, it) for module, it in walk(others) if isinstance(it, ast.Call)]
+    creating = re.compile(r"\b(create_task|ensure_future|asyncio\.Task)$")
+
+    assert [f"{module}:{it.lineno}" for module, it in calls if creating.search(ast.unparse(it.func))] == []
+
+
 def test_assertions_are_never_switched_off():
     """Assertions protect the log, so no script may start Python with -O."""
     places = [ROOT / "Makefile", *ROOT.glob("*/*.mk"), *(ROOT / "docker").rglob("*"), *(ROOT / ".ci").rglob("*")]
