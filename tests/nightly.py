@@ -36,7 +36,7 @@ def with_dependencies(name: str, *, resolution: str) -> list[Command]:
     adapters = [f"tests/library/frameworks/test_{name}.py" for name in ("celery", "taskiq")]
     extras = "certs,celery,dogpile,opentelemetry,reload,taskiq"
     # The tests of the middleware need these. Each version of OpenTelemetry's SDK needs the same version of its API.
-    sdks = "opentelemetry-sdk>=1.27 sentry-sdk>=2.20"
+    sdks = "opentelemetry-sdk>=1.27 sentry-sdk>=3.1"
     # The tests of a worker's shutdown run it under these.
     hosts = "fastapi>=0.120 gevent>=25.9 uvicorn>=0.38"
     wanted = f"-r pyproject.toml -r clients/python/pyproject.toml --extra {extras} {sdks} {hosts}"

@@ -27,7 +27,8 @@ class Middleware:
     def around_send(self, send: Send, /) -> AbstractContextManager[object]:
         """Returns a context manager that encloses one request with its retries, and sees its error.
 
-        The requests are those of `send`, `send_all`, `Message.ack(then=...)` and each batch of `send_many`.
+        The requests are those of `send`, `send_all`, `Message.ack(then=...)` and each batch of `send_many`. If such
+        an `ack` returns False, the context manager sees `Refused`.
         """
         return nullcontext()
 

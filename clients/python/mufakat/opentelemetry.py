@@ -39,7 +39,8 @@ class Tracing(Middleware):
             propagate.inject(send.headers)
             try:
                 yield
-            except Exception as error:
+            except BaseException as error:
+                # A cancelled send has not succeeded either.
                 _record_failure(span, error, str(error))
                 raise
             if send.ids and not is_batch:

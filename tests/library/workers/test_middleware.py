@@ -1,11 +1,12 @@
 """Tests the middleware around jobs, OpenTelemetry's spans, and the recipes of the manual, against a real node."""
 
 import asyncio
+import json
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 
 import prometheus_client
@@ -21,7 +22,7 @@ import mufakat.sync
 from mufakat.opentelemetry import Tracing
 from tests.helpers import code_blocks, eventually
 from tests.library.queue_tools import has_stats, simulated
-from tests.library.scripted import concurrently
+from tests.library.scripted import STALE, concurrently, first_of, scripted
 from tests.library.senders import both_clients, running
 
 OPENTELEMETRY, SHOP, SENTRY, PROMETHEUS = code_blocks("guides/tracing.md", "python")
@@ -262,6 +263,47 @@ async def test_a_batch_for_several_queues_and_a_refused_send_have_their_spans(sp
     )
 
 
+@pytest.mark.parametrize("api", [mufakat, mufakat.sync], ids=["async", "sync"])
+@pytest.mark.parametrize("cause", ["finished elsewhere", "cancelled", "lost", "settled"])
+async def test_unsent_follow_up_messages_have_an_error_span(cause, api, spans, node, other, key):
+    async def call(method, *arguments, **options):
+        return await (method if api is mufakat else partial(asyncio.to_thread, method))(*arguments, **options)
+
+    await other.queue(key).send(1)
+    mk, follow_ups = api.connect(node, middleware=spans.middleware), other.queue(f"{key} 2")
+    message = await call(mk.queue(key).take)
+    if cause == "cancelled":
+        await other.queue(key).cancel(message.id)
+    elif cause == "settled":
+        await call(message.reject)
+    else:
+        await other.ask("queue.ack", {"msg_id": message.id})
+    if cause == "lost":
+        await call(message.extend, 30)
+
+    assert not await call(message.ack, then=[follow_ups.draft(2)])
+    await call(mk.close)
+
+    (send,) = spans.named(f"send {key} 2")
+    assert (StatusCode.ERROR, "mufakat.errors.Refused") == (send.status.status_code, send.attributes["error.type"])
+    assert "messaging.message.id" not in send.attributes and await has_stats(follow_ups, ready=0)
+
+
+async def test_a_cancelled_send_and_its_refused_repetition_have_error_spans(spans):
+    async with (
+        scripted(queue_ack=None) as (_, node),
+        mufakat.connect(node.address, middleware=spans.middleware) as mk,
+    ):
+        message = await first_of(mk.queue("q").consume(), node, 1)
+        async with concurrently(message.ack(then=[mk.queue("q").draft(2)])):
+            await node.wait_asked("queue.ack")
+        await (await node.wait_asked("queue.ack", 2)).answer(**STALE)
+
+        errors = [each.attributes["error.type"] for each in await spans.wait("send q", 2)]
+
+    assert ["asyncio.exceptions.CancelledError", "mufakat.errors.Refused"] == errors
+
+
 @pytest.mark.parametrize("headers", [None, {"traceparent": 7, "baggage": [{}]}, {"traceparent": "nonsense"}])
 async def test_a_message_without_a_trace_starts_its_own(headers, spans, node, other, key):
     with spans.start("program") as program:
@@ -336,19 +378,23 @@ async def test_the_prometheus_recipe_measures_each_outcome(node, key):
 
 #: Sentry patches the standard library, so it runs in a process of its own, with a transport that only prints.
 WITH_SENTRY = """
-import asyncio, sys
+import asyncio, json, sys
 
 class Printing(sentry_sdk.Transport):
     def capture_envelope(self, envelope):
         if event := envelope.get_event():
-            print(event["exception"]["values"][-1]["type"], event["tags"]["job"], event["tags"]["queue"] == name)
+            crumbs = [each["message"] for each in event["breadcrumbs"]["values"] if each.get("category") == "own"]
+            error = event["exception"]["values"][-1]["type"]
+            print(json.dumps([event["contexts"]["trace"]["trace_id"], error, event["tags"], crumbs]))
 
 name = sys.argv[1]
-sentry_sdk.init("http://key@localhost/1", transport=Printing, auto_enabling_integrations=False)
+sentry_sdk.init("http://key@localhost/1", transport=Printing, auto_enabling_integrations=False, traces_sample_rate=1)
+sentry_sdk.add_breadcrumb(message="the start", category="own")
 
 def in_thread(kind):
-    sentry_sdk.set_tag("job", kind)
-    raise {"failed": KeyError(), "snoozed": mufakat.Snooze(600), "rejected": mufakat.Reject("")}[kind]
+    sentry_sdk.set_tag(kind, "yes")
+    sentry_sdk.add_breadcrumb(message=kind, category="own")
+    raise {"snoozed": mufakat.Snooze(600), "rejected": mufakat.Reject("")}.get(kind, KeyError(kind))
 
 async def in_loop(kind):
     in_thread(kind)
@@ -356,9 +402,10 @@ async def in_loop(kind):
 async def main():
     queue = mk.queue(name)
     queue.worker(retry=mufakat.Backoff(max_attempts=1))(in_loop if sys.argv[2] == "async" else in_thread)
-    await queue.send_many(["snoozed", "failed", "rejected"])
-    working = asyncio.create_task(mk.run())
-    while (stats := await queue.stats())["dead"] + stats["delayed"] < 3:
+    await queue.send_many(["snoozed", "first", "rejected", "second"])
+    with sentry_sdk.start_span(name="the program"):
+        working = asyncio.create_task(mk.run())
+    while (stats := await queue.stats())["dead"] + stats["delayed"] < 4:
         await asyncio.sleep(0.05)
     working.cancel()
 
@@ -368,9 +415,14 @@ asyncio.run(main())
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["async", "thread"])
-def test_the_sentry_recipe_reports_a_failed_job_once_with_its_own_tags(kind, node, key):
+def test_the_sentry_recipe_reports_a_failed_job_once_with_its_own_trace_tags_and_breadcrumbs(kind, node, key):
     program = SENTRY.replace("http://localhost:8001", node) + WITH_SENTRY
 
     ended = subprocess.run([sys.executable, "-c", program, key, kind], capture_output=True, text=True, timeout=60)
 
-    assert (0, "KeyError failed True\n") == (ended.returncode, ended.stdout), ended.stderr
+    assert 0 == ended.returncode, ended.stderr
+    events = sorted(map(json.loads, ended.stdout.splitlines()), key=lambda event: event[-1])
+    assert [["KeyError", {"queue": key, job: "yes"}, [job]] for job in ("first", "second")] == [
+        each[1:] for each in events
+    ]
+    assert 2 == len({each[0] for each in events})

@@ -15,7 +15,7 @@ from .._runtime.awaiting import AwaitCheck
 from .._values.arguments import text
 from .._values.encoding import encode
 from .._values.parts import check_parts
-from ..errors import Refused
+from ..errors import OutcomeUnknown, Refused, error_of
 
 #: `Calls.ask`, or a function like it.
 Ask = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
@@ -24,6 +24,7 @@ Ask = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
 _ADDED = "trace_headers"
 #: The field with the new messages of each operation. The body of `queue.push` is the message itself.
 _MESSAGES = {"queue.enq_batch": "messages", "queue.ack": "then"}
+_CLOSED = "The client was closed before the cluster responded."
 _NO_MIDDLEWARE = nullcontext()
 
 logger: logging.Logger = logging.getLogger("mufakat")
@@ -80,11 +81,14 @@ def around_job(middleware: Sequence[Hooks], message: object) -> AbstractContextM
 async def ask_observed(
     middleware: Sequence[Hooks], ask: Ask, operation: str, body: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Makes a request that enqueues messages, inside the middleware. It may call `ask` twice."""
+    """Makes a request that enqueues messages, inside the middleware. It may call `ask` twice.
+
+    The middleware sees a response without `ok` as an error, although the caller gets that response.
+    """
     place = _MESSAGES.get(operation)
     messages = [body] if place is None else body[place]
     send = Send(tuple(each.get("queue") or body["queue"] for each in messages))
-    with _entered([each.around_send for each in middleware], send):
+    with _entered([each.around_send for each in middleware], send) as entered:
         if headers := _valid(send.headers):
             traced = [{**each, _ADDED: headers} for each in messages]
             answer = await _ask_either(ask, operation, traced[0] if place is None else {**body, place: traced}, body)
@@ -92,6 +96,10 @@ async def ask_observed(
             answer = await ask(operation, body)
         if answer.get("ok"):
             send.ids.extend(map(str, [answer["msg_id"]] if place is None else answer.get("msg_ids", ())))
+        else:
+            # `Calls.ask_until_answered` returns an empty response if the client closes.
+            error = error_of(answer) if answer else OutcomeUnknown(_CLOSED, reason="outcome_unknown")
+            entered.pop_all().__exit__(type(error), error, None)
         return answer
 
 

@@ -380,7 +380,10 @@ class Message[Payload]:
     async def _end(self, operation: str, more: Mapping[str, Any]) -> bool:
         then = more.get("then")
         if (settling := self._start_settling(operation, more)) is None:
-            return await self._known_result(operation, then)
+            has_succeeded = await self._known_result(operation, then)
+            if then and not has_succeeded:
+                await self._observed(_refuse_unsent, then)(operation, more)
+            return has_succeeded
         body = {**self._named, **more}
         client = self._consumer.client
         try:
@@ -545,6 +548,12 @@ def _shortened(reason: str) -> str:
     if len(start) > room:
         start = start[: room - len(_OMITTED_FRAMES)].rsplit("\n", 1)[0] + _OMITTED_FRAMES
     return (start + end)[:REASON_MAX]
+
+
+async def _refuse_unsent(operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
+    """Stands in for a request that cannot succeed, so that the middleware learns of its unsent follow-up messages."""
+    detail = "The message was lost or already settled, so its follow-up messages were not sent."
+    return {"ok": False, "reason": "not_in_flight", "detail": detail}
 
 
 async def _settle(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
