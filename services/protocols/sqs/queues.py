@@ -122,7 +122,7 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
 
 
 async def purge_queue(call: SqsCall, params: shapes.PurgeQueue) -> None:
-    queue = await find_queue(call, params.queue_url)
+    queue = await read_queue(call, queue_of_url(params.queue_url))
     check(await run_sweep(call, Purge(queue.name, (READY, DELAYED, IN_FLIGHT))))
 
 

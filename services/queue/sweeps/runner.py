@@ -45,6 +45,8 @@ async def run_sweep(
     With `background`, returns after the first step. The result then has a `sweep_id` if the sweep continues. A retry
     with the same idempotency key joins the sweep of the first attempt.
 
+    Before a purge, the caller must make a linearizable read. Another node may just have acknowledged a redrive.
+
     `propose` cannot see the fields of the step, so a field above the floor needs a check of the log version here.
     """
     node = call.node()
@@ -66,9 +68,7 @@ async def wait_old_deletes(call: Call[QueueMachine], name: str) -> None:
 
 async def _wait_redrives(call: Call[QueueMachine], purge: Purge) -> None:
     """Waits for the redrives that overlap a purge. It would treat the messages that they have not reached as dead."""
-    # Another node may just have acknowledged a redrive.
-    store = (await call.linearizable()).store
-    for sweep in store.sweeps.of(purge.queue):
+    for sweep in store_of(call.node()).sweeps.of(purge.queue):
         step = sweep.next_step
         overlaps = isinstance(step, Redrive) and (not purge.group or step.group in ("", purge.group))
         # A retry only joins its first attempt, which has already waited.
