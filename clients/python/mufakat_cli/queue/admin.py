@@ -106,6 +106,7 @@ def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...], group: s
     Without IDs, requeues all dead letters. Prints how many were requeued. The exit code is 3 if the queue became full
     first, and 5 if an ID is no dead letter of QUEUE. If authentication is on, this requires the role `admin`.
     """
+    # A node of 0.5.0 reports the redrive of a missing queue as a success.
     stats_of(cluster, queue)
     response = _sweep(cluster, "queue.redrive", queue=queue, msg_ids=ids or None, group=group)
     moved = f"Requeued: {response['moved']}."
