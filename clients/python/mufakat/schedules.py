@@ -6,11 +6,12 @@ from typing import Any, Literal
 
 from ._client.base import ClientBase
 from ._connection.unsupported import NOT_UPGRADED, is_unknown
+from ._queueing.schedule_names import check_schedule_name, stored_schedule
 from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import seconds, text
 from ._values.forms import from_stored
 from ._values.payload_types import stored_payload
-from .errors import MufakatError, Refused
+from .errors import MufakatError
 
 #: Selects which messages are sent late if they became due while the cluster was down.
 Missed = Literal["none", "last", "all"]
@@ -116,13 +117,7 @@ class Scheduling[Carried = Any]:
                 raise ValueError("`dedup` requires a `dedup_id`.")
             body["dedup"] = dedup
         body |= {"delay": seconds(delay, "delay"), "priority": priority}
-        # A node of 0.5.0 would replace the schedule of another queue.
-        if (stored := await self._stored_schedule(name)) and stored["queue"] != self.name:
-            raise Refused(
-                f"The queue `{stored['queue']}` already has a schedule `{name}`. "
-                "Choose another name, or unschedule that one first.",
-                reason="bad_request",
-            )
+        await check_schedule_name(self.client, name, self.name)
         answer = await self.client.calls.ask("queue.schedule", body)
         return datetime.fromisoformat(answer["next_due"])
 
@@ -140,16 +135,11 @@ class Scheduling[Carried = Any]:
                 raise
         # The group has a node of 0.5.0. A schedule's version also depends on its queue, so it protects the others.
         # The loop repeats only if another client has redefined the schedule between the two requests.
-        while (stored := await self._stored_schedule(name)) and stored["queue"] == self.name:
+        while (stored := await stored_schedule(self.client, name)) and stored["queue"] == self.name:
             answer = await calls.ask("queue.unschedule", body | {"if_version": stored["version"]})
             if answer["ok"]:
                 return bool(answer["deleted"])
         return False
-
-    async def _stored_schedule(self, name: str) -> dict[str, Any] | None:
-        """Returns the schedule with this name, of any queue."""
-        page = await self.client.calls.ask("queue.schedules", {"prefix": name, "limit": 1}, changes=False)
-        return next((each for each in page["schedules"] if each["name"] == name), None)
 
     async def schedules(self) -> list[Schedule]:
         """Returns the schedules of this queue, sorted by name."""

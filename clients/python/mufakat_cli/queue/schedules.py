@@ -6,7 +6,7 @@ import click
 
 from ..advice import suggest
 from ..connection import Cluster, with_cluster_and_json
-from ..errors import BadUsage, NotFound
+from ..errors import NotFound
 from ..listings import Cells, Page, limit_option, print_pages
 from ..output import NONE, seconds
 from ..values import HELP, RAW_OPTION, Seconds, value_of
@@ -63,18 +63,14 @@ def schedule_command(
     until_started: bool,
     **options: Any,
 ) -> None:
+    # Imported late, so that `--help` stays fast.
+    from mufakat._queueing.schedule_names import check_schedule_name
+
     if (options["cron"] is None) == (options["every"] is None):
         raise click.UsageError("Give exactly one of --cron and --every.")
     options["dedup"] = dedup_of(options["dedup_id"], until_started=until_started)
     payload = value_of(value, is_text=is_text, is_raw=is_raw)
-    # A node of 0.5.0 would replace the schedule of another queue.
-    for stored in cluster.read("queue.schedules", prefix=name, limit=1)["schedules"]:
-        if stored["name"] == name and stored["queue"] != queue:
-            detail = (
-                f"The queue `{stored['queue']}` already has a schedule `{name}`. "
-                "Choose another name, or unschedule that one first."
-            )
-            raise BadUsage(detail, {"ok": False, "reason": "bad_request", "detail": detail})
+    cluster.run(lambda client: check_schedule_name(client, name, queue))
     response = cluster.ask("queue.schedule", name=name, queue=queue, payload=payload, **options)
     cluster.print_response(response, lambda: click.echo(response["next_due"]))
 
