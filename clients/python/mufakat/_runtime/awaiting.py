@@ -23,7 +23,8 @@ class AwaitCheck:
     __slots__ = ("_calls", "_is_open", "_outer")
 
     def __init__(self) -> None:
-        self._calls: list[Coroutine[Any, Any, Any]] = []
+        #: Coroutine objects. The abstract `Coroutine` type lacks their `__qualname__`.
+        self._calls: list[Any] = []
         self._is_open = True
         self._outer = _current.get()
         _current.set(self)
