@@ -15,7 +15,7 @@ from taskiq import TaskiqMiddleware, TaskiqResult
 from taskiq.kicker import AsyncKicker
 from taskiq.receiver import Receiver
 
-from mufakat import _adapters, connect
+from mufakat import connect
 from mufakat.errors import Overloaded, Refused
 from mufakat.taskiq import MufakatBroker, MufakatResultBackend
 from mufakat.testing import simulated_cluster
@@ -182,7 +182,7 @@ async def test_worker_that_stops_listening_cancels_its_pending_request():
 
 
 async def test_worker_retries_temporary_errors_and_raises_permanent_errors(monkeypatch):
-    monkeypatch.setattr(_adapters, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr("mufakat._adapters.shared.PAUSE_SECONDS", 0)
     answers: list[tuple[int, dict[str, Any]]] = [
         (400, {"reason": ""}),
         (200, given("a task")),
