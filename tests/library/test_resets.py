@@ -16,6 +16,7 @@ from aiohttp import web
 import mufakat
 import mufakat.sync
 from mufakat._connection import websocket
+from mufakat._runtime.tasks import start_task
 from tests.helpers import eventually
 from tests.library.blocking import warm_up
 from tests.library.paths import HIT, InThreads, LightClient
@@ -147,7 +148,7 @@ async def test_slow_node_keeps_the_connection_of_an_abandoned_write():
 async def test_cancelled_write_that_is_still_unsent_is_never_sent():
     async with scripted(cache_put={"version": 1}) as (client, node):
         await client.cache().put("k", 1)
-        putting = asyncio.create_task(client.cache().put("k", 2))
+        putting = start_task(client.cache().put("k", 2))
         link = client.calls.nodes.chosen("cache")
         # The writing task of a link is busy while the transport's buffer is full.
         link._writing = putting
