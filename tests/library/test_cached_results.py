@@ -211,6 +211,21 @@ async def test_hit_does_not_compute_a_default_again(other, key):
     assert [DAY, DAY] == [first.fetched, (await load()).fetched]
 
 
+async def test_result_with_a_renamed_field_is_computed_again(other, key):
+    @dataclass
+    class Order:
+        id: int
+        total: int = 0
+
+    @other.cache().cached(key=key, ignore=["Order"], required=True)
+    async def load() -> Order:
+        return Order(1, 5)
+
+    await other.cache().put(key, {"id": 1, "sum": 5})
+
+    assert [Order(1, 5), {"id": 1, "total": 5}] == [await load(), await other.cache().get(key)]
+
+
 async def test_warning_names_the_part_that_would_change(other, key, caplog):
     function = returning("dict", {"rows": [{"day": DAY}]}, [])
     await other.cache().cached(key=key + "{number}", ignore=["runs"])(function)(1)

@@ -17,7 +17,7 @@ from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
 from ._caching.results import result_type_of
 from ._client.base import ClientBase
 from ._connection.subscription import Subscription
-from ._runtime.awaiting import methods_must_be_awaited
+from ._runtime.awaiting import methods_must_be_awaited, must_be_awaited
 from ._values.arguments import seconds, several, text
 from ._values.forms import as_stored, checked_batches, from_stored
 from .errors import Refused
@@ -378,6 +378,7 @@ class Cache:
                 with call:
                     return await Filling(self._client, call, load).value()
 
+            @must_be_awaited
             async def invalidate(*args: Any, **options: Any) -> bool:
                 return await self._invalidate_call(keys.tags.invalidation_of(args, options))
 

@@ -7,8 +7,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from types import CellType, FunctionType, MethodType, SimpleNamespace, UnionType
-from typing import Annotated, Any, Literal, NamedTuple, TypeAliasType, get_args, get_origin, get_type_hints
+from types import CellType, FunctionType, MethodType, UnionType
+from typing import Annotated, Any, Literal, NamedTuple, TypeAliasType, get_args, get_origin
+
+from .._values.fields import evaluated
 
 #: Maximum number of decorators that are followed. An object may have every attribute, including `__wrapped__`.
 WRAPPERS_MAX = 100
@@ -100,8 +102,7 @@ def resolved(annotation: Any, function: Any) -> Any:
         inner = layers_of(function)[-1]
         # A class that was defined in an outer function is found in the closure.
         local = {each.name: value for each in captured_by(inner) for value in each.content}
-        alone: Any = SimpleNamespace(__annotations__={"only": annotation})
-        return get_type_hints(alone, inner.__globals__, local, include_extras=True)["only"]
+        return evaluated(annotation, inner.__globals__, local)
     return Any
 
 

@@ -4,7 +4,6 @@ A digest is the same in every process and with every hash seed. It never depends
 the program's own classes, because these may omit a difference.
 """
 
-import builtins
 import sys
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta, tzinfo
@@ -21,6 +20,7 @@ from zoneinfo import ZoneInfo
 from msgspec import Struct
 
 from .._values.encoding import is_model
+from .._values.parts import DICTS
 from .functions import name_of
 
 #: Maximum number of collections and objects in one argument.
@@ -28,8 +28,6 @@ OBJECTS_MAX = 100_000
 #: A longer string is hashed once, however often a value contains it.
 LITERAL_CHARACTERS_MAX = 1_000
 
-#: Python 3.15 has added `frozendict`.
-DICTS: tuple[type[Any], ...] = (dict, getattr(builtins, "frozendict", dict))
 #: Their `ascii` is a literal, which shows the type and the exact value. `repr` depends on Python's Unicode tables.
 _LITERALS = frozenset({NoneType, bool, int, float, complex})
 #: Their `ascii` is exact too, but can contain commas.

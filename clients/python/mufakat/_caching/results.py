@@ -12,7 +12,7 @@ from datetime import datetime, time
 from enum import Enum
 from functools import lru_cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -43,11 +43,12 @@ class ResultType:
 
     def restore(self, value: Any) -> Any:
         """Converts decoded JSON to this type. Raises `msgspec.ValidationError` if it does not match."""
+        # A `TypedDict` that kept its unknown keys would pass for any other member of a union.
+        checks: Literal["none", "strict"] = "strict" if len(self.choices) == 1 else "none"
         for choice in self.choices:
             try:
                 is_text = type(value) is str and _is_text_class(choice)
-                # A `TypedDict` that kept its unknown keys would pass for any other member of a union.
-                restored = choice(value) if is_text else as_type(from_stored(value), choice, len(self.choices) == 1)
+                restored = choice(value) if is_text else as_type(from_stored(value), choice, checks)
                 # A conversion ignores unknown fields, so it would also accept another member of a union.
                 if len(self.choices) == 1 or msgspec.json.decode(encode_set_fields(_stored(restored))) == value:
                     return restored

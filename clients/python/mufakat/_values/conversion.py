@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import lru_cache, partial
 from types import NoneType
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 from msgspec import inspect as types
@@ -17,8 +17,12 @@ BINARY = (bytes, bytearray, memoryview)
 SCALARS = frozenset({NoneType, bool, int, float, str})
 
 
-def as_type(value: Any, type: Any, is_checked: bool = True) -> Any:
-    """Converts a decoded JSON value to `type`. Without `is_checked`, it skips each key that the type does not name.
+def as_type(value: Any, type: Any, checks: Literal["none", "usual", "strict"] = "usual") -> Any:
+    """Converts a decoded JSON value to `type`.
+
+    Args:
+        checks: "none" skips each key that the type does not name. "strict" also refuses an object in which a field
+            may have been renamed.
 
     Raises:
         msgspec.ValidationError: the value does not match, or a part of it would be lost; see `losses.py`.
@@ -26,12 +30,12 @@ def as_type(value: Any, type: Any, is_checked: bool = True) -> Any:
     if type is Any or type is value.__class__:
         return value
     try:
-        convert, check = _cached_conversion_to(type)
+        convert, check = _cached_conversion_to(type, checks == "strict")
     except TypeError:
         # A type is not hashable if it has such metadata in `Annotated`.
-        convert, check = _conversion_to(type)
+        convert, check = _conversion_to(type, checks == "strict")
     converted = convert(value) if convert else msgspec.convert(value, type)
-    if check is not None and is_checked:
+    if check is not None and checks != "none":
         check(value, converted)
     # msgspec reads text as base64, which would turn a word such as "test" into other bytes.
     if value.__class__ is str and isinstance(converted, BINARY):
@@ -68,7 +72,7 @@ def check_type(type: Any, subject: str = "`type`") -> None:
 
 
 def _check_classes(type: Any) -> None:
-    _conversion_to(type)
+    _conversion_to(type, is_strict=False)
     if is_pydantic_dataclass(type):
         return
     node = node_of(type)
@@ -79,12 +83,13 @@ def _check_classes(type: Any) -> None:
             raise TypeError(f"{kind.__name__} has no JSON form")
 
 
-def _conversion_to(type: Any) -> tuple[Callable[[Any], Any] | None, Check | None]:
+def _conversion_to(type: Any, is_strict: bool) -> tuple[Callable[[Any], Any] | None, Check | None]:
     """Returns the function that converts, which is None if msgspec needs no help, and the check of its result."""
+    check_for = partial(check_of, convert=_field_as_type, is_strict=is_strict)
     if is_pydantic_dataclass(type):
-        return partial(instance_of, type, convert=_field_as_type), check_of(types.CustomType(type), _field_as_type)
+        return partial(instance_of, type, convert=_field_as_type), check_for(types.CustomType(type))
     if is_model(type):
-        return partial(_as_whole_model, type), check_of(types.CustomType(type), _field_as_type)
+        return partial(_as_whole_model, type), check_for(types.CustomType(type))
     with analysis_lock:
         msgspec.json.Decoder(type)
 
@@ -92,7 +97,7 @@ def _conversion_to(type: Any) -> tuple[Callable[[Any], Any] | None, Check | None
         # JSON object keys are always strings. `str_keys` converts them to the declared key type, such as `int`.
         return msgspec.convert(value, type, str_keys=True, dec_hook=_as_model)
 
-    check = check_of(node := node_of(type), _field_as_type)
+    check = check_for(node := node_of(type))
     if has_pydantic_dataclass(node):
         return lambda value: convert(with_instances(value, node, _field_as_type)), check
     # The two options take a third of the time of a small conversion.

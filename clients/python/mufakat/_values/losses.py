@@ -42,13 +42,13 @@ _KNOWN = frozenset({*_SCALARS, *_LISTS, *_DICTS, *_WRAPPERS, *CLASSES, types.Tup
 logger = logging.getLogger("mufakat")
 
 
-def check_of(root: types.Type, convert: Convert) -> Check | None:
+def check_of(root: types.Type, convert: Convert, *, is_strict: bool) -> Check | None:
     """Returns None if a conversion to this type loses nothing. Raises `TypeError` for a type that is not listed."""
     for node in nodes_in(root):
         if type(node) not in _KNOWN:
             raise TypeError(f"the library does not support msgspec's {type(node).__name__}")
     runs_code = any(_is_of_pydantic(each) or has_post_init(class_of(each)) for each in nodes_in(root))
-    return _Checks(convert, runs_code).of(root)
+    return _Checks(convert, runs_code, is_strict).of(root)
 
 
 def _is_of_pydantic(node: types.Type) -> bool:
@@ -67,8 +67,9 @@ def _is_array(node: types.Type) -> bool:
 class _Checks:
     """Builds the checks for the nodes of one type. A check ignores a value that belongs to another union member."""
 
-    def __init__(self, convert: Convert, runs_code: bool) -> None:
+    def __init__(self, convert: Convert, runs_code: bool, is_strict: bool) -> None:
         self._convert = convert
+        self._is_strict = is_strict
         #: True if a `__post_init__` or a validator may have changed or moved the converted parts.
         self._runs_code = runs_code
         #: The checks by the id of their node. An entry holds its node, so that the id stays unique.
@@ -184,7 +185,7 @@ class _Checks:
         return check
 
     def _of_class(self, node: Any) -> Check:
-        kind, nested, defaults = class_of(node), self._of_fields(node), _Defaults(node)
+        kind, nested, defaults = class_of(node), self._of_fields(node), _Defaults(node, self._is_strict)
         tag_field, tag = getattr(node, "tag_field", None), getattr(node, "tag", None)
         are_known = _sure_keys_of(node).issuperset
 
@@ -282,10 +283,12 @@ class _Defaults:
     """Judges an object that has unknown keys, and in which a field has taken its default.
 
     The sender may have renamed the field. It may also have added one field and omitted another, which is ordinary in
-    a deploy. So only another spelling of the field is an error, and any other key is logged once.
+    a deploy. So only another spelling of the field is an error, and any other key is logged once. A cached result
+    can be computed again, so its check is strict, and refuses any other key too.
     """
 
-    def __init__(self, node: Any) -> None:
+    def __init__(self, node: Any, is_strict: bool) -> None:
+        self._is_strict = is_strict
         self._kind = class_of(node)
         self._fields = node.fields
         self._read = {each.encode_name for each in node.fields} | {getattr(node, "tag_field", None)}
@@ -310,6 +313,8 @@ class _Defaults:
                         f"{self._kind.__name__}.{name} would become its default, because it is not read from the key "
                         f"`{twins[0]}`. Use the same name in the sender and the reader"
                     )
+            elif unknown and self._is_strict:
+                raise msgspec.ValidationError(f"{self._kind.__name__}.{name} may have been renamed")
             elif unknown and name not in self._logged:
                 self._logged.add(name)
                 text = "%s.%s takes its default in a value with the unknown keys %.200s. Check if it was renamed."
