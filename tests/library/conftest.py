@@ -126,9 +126,9 @@ async def other(node: str, long_breaker_timeouts: None) -> AsyncIterator[mufakat
         yield client
 
 
-@pytest.fixture(params=["async", "light", "blocking"])
+@pytest.fixture(params=["async", "blocking"])
 def path(request: pytest.FixtureRequest) -> CallPath:
-    """Each test runs with aiohttp, with the sockets of the command, and with those of a sync client."""
+    """Each test runs with the asyncio client, and with the blocking sockets of a sync client."""
     return CallPath(request.param)
 
 

@@ -1,7 +1,6 @@
 """Runs a test on each path that a call can take. Use it through the fixture `path`.
 
 async      the asyncio client
-light      the same, with the connections of the `mufakat` command
 sync       a sync client that has made few calls, and so passes them to its event loop
 blocking   a busy sync client, which makes the first attempt on a blocking socket
 """
@@ -13,16 +12,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import mufakat.sync
-from mufakat._connection.light import LightConnector
 from tests.helpers import eventually
 from tests.library.blocking import warm_up
 from tests.library.scripted import ScriptedNode
 
 HIT = {"hit": True, "val": 1, "version": 1}
-
-
-class LightClient(mufakat.Client):
-    _connector = LightConnector
 
 
 class InThreads:
@@ -82,8 +76,6 @@ class CallPath:
             addresses = [node.address for node in nodes]
             if self.name == "async":
                 client = inner = mufakat.connect(addresses)
-            elif self.name == "light":
-                client = inner = LightClient(addresses)
             else:
                 client = InThreads(mufakat.sync.connect(addresses))
                 inner = client.wrapped._client

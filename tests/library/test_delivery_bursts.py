@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 
 import mufakat
+from mufakat._connection.async_socket import AsyncSocket
 from mufakat.testing import simulated_cluster
 from mufakat_server.services.protocols.http.stream import outbox, stream
 
@@ -243,9 +244,9 @@ def test_a_slow_client_stays_connected_while_its_buffer_is_full(overflows):
 
 def test_the_library_reads_while_it_cannot_send_a_pong(monkeypatch):
     """A node with a full buffer does not read, so both would wait for each other."""
-    send_frame, pongs = aiohttp.ClientWebSocketResponse.send_frame, []
+    send_frame, pongs = AsyncSocket.send_frame, []
 
-    async def send_no_pong(socket: aiohttp.ClientWebSocketResponse, data: bytes, opcode: Any) -> None:
+    async def send_no_pong(socket: AsyncSocket, data: bytes, opcode: int) -> None:
         if opcode == aiohttp.WSMsgType.PONG:
             pongs.append(data)
             await asyncio.Future()
@@ -258,7 +259,7 @@ def test_the_library_reads_while_it_cannot_send_a_pong(monkeypatch):
                 assert await client.queue("empty").take_many(1, wait=0.5) == []
 
     monkeypatch.setattr(stream, "PING_SECONDS", 0.1)
-    monkeypatch.setattr(aiohttp.ClientWebSocketResponse, "send_frame", send_no_pong)
+    monkeypatch.setattr(AsyncSocket, "send_frame", send_no_pong)
     with simulated_cluster(1) as cluster:
         cluster.run(story())
 

@@ -19,7 +19,7 @@ from mufakat._connection import websocket
 from mufakat._runtime.tasks import start_task
 from tests.helpers import eventually
 from tests.library.blocking import warm_up
-from tests.library.paths import HIT, InThreads, LightClient
+from tests.library.paths import HIT, InThreads
 from tests.library.scripted import ScriptedNode, concurrently, scripted
 from tests.packet_loss import bytes_on_the_way, drop_packets, needs_linux
 from tests.tls import Authority
@@ -77,7 +77,7 @@ async def lossy_node(kind: str, authority: Authority | None = None) -> AsyncIter
 async def connected(kind: str, scheme: str, folder: Path, timeout: float) -> AsyncIterator[tuple[Any, LossyNode]]:
     authority = Authority(folder) if scheme == "tls" else None
     async with lossy_node(kind, authority) as node:
-        connect = {"blocking": mufakat.sync.connect, "light": LightClient}.get(kind, mufakat.connect)
+        connect = mufakat.sync.connect if kind == "blocking" else mufakat.connect
         client: Any = connect(node.address, ca=authority and authority.ca)
         inner = client._client if kind == "blocking" else client
         client = InThreads(client) if kind == "blocking" else client
@@ -98,7 +98,7 @@ async def nothing_is_on_the_way(node: LossyNode) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["plain", "tls"])
-@pytest.mark.parametrize(("kind", "size"), [*product(("stream", "light", "http"), (1, LARGE_BYTES)), ("blocking", 1)])
+@pytest.mark.parametrize(("kind", "size"), [*product(("stream", "http"), (1, LARGE_BYTES)), ("blocking", 1)])
 async def test_write_that_times_out_is_discarded(kind, size, scheme, tmp_path):
     async with connected(kind, scheme, tmp_path, timeout=0.3) as (client, node):
         with pytest.raises(mufakat.OutcomeUnknown):
@@ -108,7 +108,7 @@ async def test_write_that_times_out_is_discarded(kind, size, scheme, tmp_path):
 
 
 @pytest.mark.parametrize("scheme", ["plain", "tls"])
-@pytest.mark.parametrize("kind", ["stream", "light", "http"])
+@pytest.mark.parametrize("kind", ["stream", "http"])
 @pytest.mark.parametrize("end", ["cancel", "close"])
 async def test_write_is_discarded_if_its_call_is_cancelled_or_its_client_closed(end, kind, scheme, tmp_path):
     async with (
@@ -201,8 +201,8 @@ async def test_forked_child_neither_resets_a_connection_nor_keeps_it_after_its_p
             )
             try:
                 assert await asyncio.wait_for(parent.stdout.readline(), 30) == b"\n"
-                # Plain HTTP has another connection for health checks.
-                assert len(node.transports) == (2 if kind == "http" else 1)
+                # Plain HTTP has further connections for the rejected handshake and for health checks.
+                assert len(node.transports) == (3 if kind == "http" else 1)
                 node.lose_packets()
                 parent.stdin.write(b"\n")
                 await eventually(node.bytes_on_the_way)

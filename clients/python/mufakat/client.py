@@ -8,7 +8,6 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
 from ._client.base import TIMEOUT_SECONDS, ClientBase
-from ._connection.sessions import HttpConnector
 from ._consuming.source import source_of
 from ._queueing.sending import send_all
 from ._runtime.awaiting import methods_must_be_awaited
@@ -39,8 +38,6 @@ class Client(ClientBase):
     Attributes:
         name: identifies this client as a consumer, and is the prefix of its lock owner names.
     """
-
-    _connector = HttpConnector
 
     def lock(
         self,

@@ -4,7 +4,7 @@
     lock/, queue/, cache, ... the commands: their arguments and their output
     control/                  the commands that partition nodes and transfer the leadership
     connection                finds the cluster and sends requests to it
-    client, shortcut          the client of a command, and a quick way to the cluster on this host
+    shortcut                  a quick way to the cluster on this host
     site                      sends requests to specific nodes, through one reachable port
     reports, cluster_view     interpret the `/status` of one node and of all; the server's launcher uses them, too
     elections, findings       the election timeline of `watch`, and the checks of `doctor`

@@ -159,10 +159,14 @@ class Cluster:
 
     @functools.cached_property
     def client(self) -> ClientBase:
-        """The client of the command. Raises the same errors as `connection_info`."""
-        from .client import CommandClient
+        """The client of the command. Raises the same errors as `connection_info`.
 
-        return self.connect(CommandClient)
+        It has the retries, the failover and the errors of `mufakat.Client`, but imports much less. A command that
+        needs a `Lock`, a `Queue` or a `Cache` imports that class, and passes this client to it.
+        """
+        from mufakat._client.base import ClientBase
+
+        return self.connect(ClientBase)
 
     def connect[AnyClient: ClientBase](self, kind: type[AnyClient]) -> AnyClient:
         info = self.connection_info

@@ -14,11 +14,12 @@ from typing import Any
 
 from msgspec import convert
 
+# A live view may need this module only after an upgrade has replaced its file.
+import mufakat._connection.sessions  # noqa: F401
 from mufakat._connection.ca_file import ca_file_of
-from mufakat._connection.connector import NotUpgraded
+from mufakat._connection.connector import Connector, NotUpgraded
 from mufakat._connection.link import NodeLost, Unreachable
 from mufakat._connection.other_clusters import OtherCluster, check_cluster
-from mufakat._connection.sessions import HttpConnector
 from mufakat._connection.websocket import NotRelayed, NoWebSocket, WebSocketLink, open_websocket
 
 from .advice import suggest
@@ -78,7 +79,7 @@ class Site:
         #: The advertised addresses, each with the cluster id of the node that has advertised it.
         self._learned: dict[str, str | None] = {}
         self._headers = {} if connection_info.token is None else {"Authorization": f"Bearer {connection_info.token}"}
-        self._connector = HttpConnector(ca_file_of(connection_info.ca))
+        self._connector = Connector(ca_file_of(connection_info.ca))
         self._gateway: WebSocketLink | None = None
         self._streams: dict[str, WebSocketLink] = {}
         #: The node that has last responded at an address. The search for another node skips that address.

@@ -15,23 +15,22 @@ from mufakat_cli.commands import DATA
 
 #: Each command may import these modules, and all that they import.
 OUTSIDE = """
-asyncio click msgspec base64 contextlib dataclasses datetime decimal encodings.idna gc getpass hashlib importlib json
-numbers pathlib pwd random secrets shlex shutil signal urllib.parse
+aiohappyeyeballs asyncio click msgspec base64 contextlib dataclasses datetime decimal encodings.idna gc getpass
+hashlib importlib json numbers pathlib pwd random secrets shlex shutil signal urllib.parse
 """
 #: The modules of the library that send a request, and the shared modules of the commands.
 OURS = """
 mufakat mufakat.backoff mufakat.errors
 mufakat._client* mufakat._locking mufakat._locking.acquisitions mufakat._locking.hold_checks mufakat._locking.owners
-mufakat._locking.renewals mufakat._runtime mufakat._runtime.clock mufakat._runtime.system_threads
-mufakat._runtime.awaiting
-mufakat._runtime.tasks mufakat._values mufakat._values.arguments mufakat._values.encoding mufakat._values.fields
-mufakat._values.conversion mufakat._values.forms mufakat._values.losses mufakat._values.parts
-mufakat._values.pydantic_dataclasses mufakat._values.type_nodes
-mufakat._connection mufakat._connection.blocking_* mufakat._connection.breaker mufakat._connection.ca_file
-mufakat._connection.calls mufakat._connection.connector mufakat._connection.frames mufakat._connection.light
+mufakat._locking.renewals mufakat._runtime mufakat._runtime.awaiting mufakat._runtime.clock
+mufakat._runtime.system_threads mufakat._runtime.tasks mufakat._values mufakat._values.arguments
+mufakat._values.conversion mufakat._values.encoding mufakat._values.fields mufakat._values.forms
+mufakat._values.losses mufakat._values.parts mufakat._values.pydantic_dataclasses mufakat._values.type_nodes
+mufakat._connection mufakat._connection.async_socket mufakat._connection.blocking_* mufakat._connection.breaker
+mufakat._connection.ca_file mufakat._connection.calls mufakat._connection.connector mufakat._connection.frames
 mufakat._connection.link mufakat._connection.nodes mufakat._connection.other_clusters mufakat._connection.tcp
 mufakat._connection.unsupported mufakat._connection.waiters mufakat._connection.websocket
-mufakat_cli mufakat_cli.advice mufakat_cli.client mufakat_cli.commands mufakat_cli.connection mufakat_cli.entry
+mufakat_cli mufakat_cli.advice mufakat_cli.commands mufakat_cli.connection mufakat_cli.entry
 mufakat_cli.errors mufakat_cli.listings mufakat_cli.output mufakat_cli.text mufakat_cli.values
 """
 #: The modules that define each group of commands.

@@ -14,13 +14,12 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iter
 from contextlib import AbstractContextManager, suppress
 from secrets import token_hex
 from types import TracebackType
-from typing import Any, ClassVar, Self
+from typing import Any, Self
 from weakref import WeakKeyDictionary, WeakSet
 
 from .._connection.breaker import Breaker, RejectedKeys
 from .._connection.ca_file import ca_file_of
 from .._connection.calls import Calls
-from .._connection.connector import Connector
 from .._connection.link import OnLost, ParseFloat
 from .._connection.nodes import Nodes
 from .._locking.acquisitions import Acquisitions
@@ -60,9 +59,6 @@ class Holder:
 @methods_must_be_awaited
 class ClientBase:
     """The state that the locks, queues and caches of one `Client` share."""
-
-    #: A subclass chooses it, so that the `mufakat` command need not load aiohttp.
-    _connector: ClassVar[type[Connector]]
 
     def __init__(
         self,
@@ -122,9 +118,7 @@ class ClientBase:
         return self._calls_to(self.unbound_calls.nodes.learned, None)
 
     def _calls_to(self, learned: Mapping[str, str | None], on_lost: OnLost | None) -> Calls:
-        nodes = Nodes(
-            self._connector, self._addresses, self._headers, self._parse_float, self._trust, on_lost, learned
-        )
+        nodes = Nodes(self._addresses, self._headers, self._parse_float, self._trust, on_lost, learned)
         return Calls(nodes, self._timeout)
 
     @property

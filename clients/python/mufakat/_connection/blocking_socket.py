@@ -1,6 +1,6 @@
 """A WebSocket (RFC 6455) that carries one short request at a time, in the thread of its caller.
 
-aiohttp's client needs an event loop, and passing a call to the loop's thread takes longer than a cache hit.
+`AsyncSocket` needs an event loop, and passing a call to the loop's thread takes longer than a cache hit.
 
 This socket detects a silent node as `WebSocketLink` does. Closing it cancels its request.
 """

@@ -1,21 +1,27 @@
-"""The interface through which a client opens connections. Deadlines, retries and failover are above it.
+"""Opens the connections of one client. Deadlines, retries and failover are above this module.
 
-Programs use `sessions.HttpConnector`, which is aiohttp. The `mufakat` command uses `light.LightConnector`.
+Only a response with a body needs aiohttp, so most programs never import it.
 """
 
-from __future__ import annotations
-
+import asyncio
+import ssl
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from functools import cache
+from typing import TYPE_CHECKING
+from urllib.parse import urlencode, urljoin, urlsplit
 
+from .async_socket import AsyncSocket
 from .ca_file import CaFile
-from .link import Health, OnHealth, ParseFloat
+from .frames import Handshake, Head, request_of
+from .link import SICK_HEADER, Health, OnHealth, ParseFloat, Unreachable, why_not_connected
+from .tcp import connect
 
 if TYPE_CHECKING:
     from .http import HttpLink
+    from .sessions import HttpConnector
 
-#: Timeout for the node's close frame.
-CLOSE_SECONDS = 0.5
+REDIRECT_STATUSES = (301, 302, 303, 307, 308)
+REDIRECTS_MAX = 10
 
 
 class NotUpgraded(Exception):
@@ -26,43 +32,94 @@ class NotUpgraded(Exception):
         self.status = status
 
 
-class Socket(Protocol):
-    """The methods of aiohttp's WebSocket that a link calls, and `reset`."""
+class Connector:
+    """Belongs to one event loop. The constructor needs no loop."""
 
-    #: The exceptions which mean that the connection is lost.
-    errors: ClassVar[tuple[type[Exception], ...]]
+    def __init__(self, trust: CaFile | None) -> None:
+        self._trust = trust
+        self._http: HttpConnector | None = None
 
-    async def receive(self) -> Any:
-        """Returns a message with its `data`, and its opcode as `type`. A ping is not answered."""
-
-    async def send_frame(self, message: bytes, opcode: Any, /) -> None: ...
-
-    async def close(self) -> object:
-        """Sends a close frame, and waits up to `CLOSE_SECONDS` for that of the server."""
-
-    def reset(self) -> None:
-        """Ends the connection at once, and discards the data that has not left this host."""
-
-    def get_extra_info(self, name: str) -> Any: ...
-
-
-class Connector(Protocol):
-    """Opens the connections of one client, in one event loop. The constructor needs no loop."""
-
-    def __init__(self, trust: CaFile | None) -> None: ...
-
-    async def open_socket(self, address: str, query: Mapping[str, str], headers: Mapping[str, str]) -> Socket:
+    async def open_socket(self, address: str, query: Mapping[str, str], headers: Mapping[str, str]) -> AsyncSocket:
         """Opens the WebSocket `/stream`, without a timeout. Raises `Unreachable` or `NotUpgraded`."""
+        handshake = Handshake()
+        target = f"/stream?{urlencode(query)}".removesuffix("?")
+        socket, head = await self._get(address, target, {**headers, **handshake.headers})
+        if handshake.is_accepted(head):
+            return socket
+        socket.reset()
+        raise NotUpgraded(head.status)
+
+    async def read_readiness(self, address: str, headers: Mapping[str, str]) -> tuple[int, bool]:
+        """Returns the status of `/readyz`, and True if the node is sick. Has no timeout. Raises `Unreachable`."""
+        socket, head = await self._get(address, "/readyz", headers)
+        socket.reset()
+        return head.status, SICK_HEADER.lower() in head.fields
 
     async def open_http(
         self, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None, on_health: OnHealth | None
     ) -> HttpLink:
         """Returns a link without a WebSocket. Raises `Unreachable` if no Mufakat node responds."""
+        return await self._with_aiohttp(address).open_http(address, headers, parse_float, on_health)
 
     async def read_health(self, address: str, headers: Mapping[str, str]) -> Health:
         """Returns the identity of a node. Raises `Unreachable`."""
+        return await self._with_aiohttp(address).read_health(address, headers)
 
-    async def read_readiness(self, address: str, headers: Mapping[str, str]) -> tuple[int, bool]:
-        """Returns the status of `/readyz`, and True if the node is sick. Has no timeout. Raises `Unreachable`."""
+    async def close(self) -> None:
+        if self._http is not None:
+            await self._http.close()
 
-    async def close(self) -> None: ...
+    def _with_aiohttp(self, address: str) -> HttpConnector:
+        if self._http is None:
+            try:
+                from .sessions import HttpConnector
+            except ImportError as error:
+                advice = "if Mufakat was upgraded or moved, restart this program"
+                raise Unreachable(f"{address}: {error}; {advice}") from error
+            self._http = HttpConnector(self._trust)
+        return self._http
+
+    async def _get(self, address: str, target: str, headers: Mapping[str, str]) -> tuple[AsyncSocket, Head]:
+        """Returns a new connection and the head of its response. Follows redirects. Raises `Unreachable`."""
+        origin = address
+        try:
+            for _ in range(REDIRECTS_MAX + 1):
+                socket, head = await self._send(origin, request_of(origin, target, headers))
+                if head.status and (head.status not in REDIRECT_STATUSES or "location" not in head.fields):
+                    return socket, head
+                socket.reset()
+                if not head.status:
+                    raise Unreachable(f"{address} is not the client port of a node")
+                url = urlsplit(urljoin(origin + target, ",".join(head.fields["location"])))
+                origin, target = f"{url.scheme}://{url.netloc}", f"{url.path or '/'}?{url.query}".removesuffix("?")
+                if origin != address:
+                    headers = {name: value for name, value in headers.items() if name != "Authorization"}
+        except OSError as error:
+            raise Unreachable(f"{address}: {why_not_connected(error)}") from error
+        except ValueError as error:
+            raise Unreachable(f"{address}: {error}") from error
+        raise Unreachable(f"{address} redirects more than {REDIRECTS_MAX} times")
+
+    async def _send(self, origin: str, request: bytes) -> tuple[AsyncSocket, Head]:
+        url, context = urlsplit(origin), None
+        if url.scheme not in ("http", "https") or not url.hostname:
+            raise ValueError(f"it redirects to {origin}, which is no HTTP address")
+        if url.scheme == "https":
+            context = _system_context() if self._trust is None else self._trust.context()
+        _, socket = await asyncio.get_running_loop().create_connection(
+            AsyncSocket,
+            sock=await connect(url.hostname, url.port or (443 if context else 80)),
+            ssl=context,
+            server_hostname=url.hostname.rstrip(".") if context else None,
+        )
+        try:
+            return socket, await socket.get(request)
+        except BaseException:
+            socket.reset()
+            raise
+
+
+@cache
+def _system_context() -> ssl.SSLContext:
+    """All clients share this context, because loading the system's CAs blocks the event loop."""
+    return ssl.create_default_context()

@@ -1,4 +1,4 @@
-"""The handshake and the frames of a WebSocket client (RFC 6455), without I/O. The sockets without aiohttp use them.
+"""The handshake and the frames of a WebSocket client (RFC 6455), without I/O. Both kinds of socket use them.
 
 The WebSocket libraries without I/O are too slow; see docs/internals/dependencies.md.
 """
@@ -6,10 +6,11 @@ The WebSocket libraries without I/O are too slow; see docs/internals/dependencie
 import os
 from base64 import b64encode
 from collections.abc import Mapping
+from functools import cache
 from hashlib import sha1
 from struct import pack
 from typing import NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import unquote_to_bytes, urlsplit
 
 CONTINUATION, TEXT, CLOSE, PING, PONG = 0, 1, 8, 9, 10
 NORMAL_CLOSURE = (1000).to_bytes(2)
@@ -18,6 +19,8 @@ END_OF_HEAD = b"\r\n\r\n"
 _FINAL = _MASKED = 0x80
 #: The number of further length bytes, by the length field of a frame.
 _LENGTH_BYTES = {126: 2, 127: 8}
+#: From this size on, four calls of `translate` mask a payload faster than one XOR of integers.
+_TRANSLATED_BYTES_MIN = 400
 #: The server appends this text to the client's key, and returns the hash (section 1.3).
 _ACCEPT_SUFFIX = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
@@ -29,15 +32,30 @@ class InvalidFrame(ValueError):
 class Head(NamedTuple):
     """The head of an HTTP response."""
 
-    #: 0 if the response is not HTTP/1.1.
+    #: 0 if the response is not HTTP/1.
     status: int
     #: The values of each header, by its name in lower case.
     fields: dict[str, list[str]]
 
 
 def request_of(address: str, target: str, headers: Mapping[str, str]) -> bytes:
-    """Returns a GET request. It names its user agent, because web application firewalls may require that."""
-    fields = {**headers, "Host": urlsplit(address).netloc.rpartition("@")[2], "User-Agent": "mufakat"}
+    """Returns a GET request. It names its user agent, because web application firewalls may require that.
+
+    Raises:
+        ValueError: the host name is invalid, or the address has a password although `headers` has a token.
+    """
+    url = urlsplit(address)
+    user, _, host = url.netloc.rpartition("@")
+    if not host.isascii():
+        name, colon, port = host.partition(":")
+        host = name.encode("idna").decode() + colon + port
+    fields = {**headers, "Host": host, "User-Agent": "mufakat"}
+    if user:
+        if "Authorization" in headers:
+            raise ValueError("a request cannot have both a password and a token; remove one of them")
+        # A proxy may require a password.
+        credentials = unquote_to_bytes(f"{url.username}:{url.password or ''}")
+        fields["Authorization"] = f"Basic {b64encode(credentials).decode()}"
     return "\r\n".join([f"GET {target} HTTP/1.1", *map(": ".join, fields.items())]).encode() + END_OF_HEAD
 
 
@@ -47,7 +65,8 @@ def head_of(data: bytes | bytearray) -> Head:
     for name, _, values in (line.partition(":") for line in lines):
         fields.setdefault(name.lower(), []).extend(map(str.strip, values.split(",")))
     version, status, *_ = *first.split(), "", ""
-    return Head(int(status) if version == "HTTP/1.1" and len(status) == 3 and status.isdecimal() else 0, fields)
+    is_http = version in ("HTTP/1.0", "HTTP/1.1") and len(status) == 3 and status.isdecimal()
+    return Head(int(status) if is_http else 0, fields)
 
 
 class Handshake:
@@ -78,12 +97,23 @@ class Handshake:
 def frame_of(opcode: int, payload: bytes, mask: bytes) -> bytes:
     """Returns a frame. The four bytes of `mask` must be unpredictable (section 5.3)."""
     size = len(payload)
-    masked = (int.from_bytes(payload) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
+    masked: bytes | bytearray
+    if size < _TRANSLATED_BYTES_MIN:
+        masked = (int.from_bytes(payload) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
+    else:
+        masked = bytearray(payload)
+        for start, byte in enumerate(mask):
+            masked[start::4] = masked[start::4].translate(_xor_table(byte))
     if size < 126:
         return pack("!BB4s", opcode | _FINAL, size | _MASKED, mask) + masked
     if size < 1 << 16:
         return pack("!BBH4s", opcode | _FINAL, 126 | _MASKED, size, mask) + masked
     return pack("!BBQ4s", opcode | _FINAL, 127 | _MASKED, size, mask) + masked
+
+
+@cache
+def _xor_table(byte: int) -> bytes:
+    return bytes(each ^ byte for each in range(256))
 
 
 def take_message(received: bytearray, fragments: list[bytearray]) -> tuple[int, bytes] | None:

@@ -84,7 +84,6 @@ class Nodes:
 
     def __init__(
         self,
-        connector: type[Connector],
         addresses: Iterable[str],
         headers: Mapping[str, str],
         parse_float: ParseFloat | None = None,
@@ -98,7 +97,7 @@ class Nodes:
         self._parse_float = parse_float
         self._trust = trust
         self._on_lost = on_lost
-        self._connector = connector(trust)
+        self._connector = Connector(trust)
         #: The current node of each group.
         self._chosen: dict[str, Node] = {}
         self._finding: dict[str, SharedTask[Link]] = {}

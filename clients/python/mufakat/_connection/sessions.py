@@ -1,27 +1,23 @@
-"""Connects with aiohttp. Creates the HTTP sessions of a client, with their connection pools and name lookups."""
+"""Creates the aiohttp sessions for plain HTTP, with their connection pools. `connector` imports this module late."""
 
 import asyncio
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, cast
+from weakref import WeakSet
 
-from aiohttp import (
-    ClientError,
-    ClientRequest,
-    ClientSession,
-    ClientWSTimeout,
-    ThreadedResolver,
-    WSServerHandshakeError,
-)
+from aiohttp import ClientRequest, ClientResponse, ClientSession, TCPConnector, ThreadedResolver
 
-from .._runtime.system_threads import has_greenlets, in_new_thread, original
 from .ca_file import CaFile
-from .connector import CLOSE_SECONDS, NotUpgraded, Socket
 from .http import HttpLink, Sessions, read_health
-from .link import SICK_HEADER, Health, OnHealth, ParseFloat, Unreachable, why
-from .resets import ResettingConnector, ResettingResponse, ResettingWebSocket
+from .link import Health, OnHealth, ParseFloat
+from .tcp import end_with_reset, look_up
+
+if TYPE_CHECKING:
+    from aiohttp.client_proto import ResponseHandler
+    from aiohttp.connector import Connection
 
 #: Maximum number of connections for requests that a node answers at once.
 CONNECTIONS_MAX = 100
@@ -30,7 +26,7 @@ WINDOWS_POLLS_MAX = 384
 
 
 class HttpConnector:
-    """A `Connector` that uses aiohttp."""
+    """The part of `Connector` that needs aiohttp."""
 
     def __init__(self, trust: CaFile | None) -> None:
         self._trust = trust
@@ -43,23 +39,6 @@ class HttpConnector:
         self._opened = self._opened or open_session(self._trust)
         return self._opened
 
-    async def open_socket(self, address: str, query: Mapping[str, str], headers: Mapping[str, str]) -> Socket:
-        try:
-            socket = await self._session.ws_connect(
-                f"{address}/stream",
-                params=query,
-                headers=headers,
-                autoping=False,
-                compress=0,
-                max_msg_size=0,
-                timeout=ClientWSTimeout(ws_close=CLOSE_SECONDS),
-            )
-        except WSServerHandshakeError as error:
-            raise NotUpgraded(error.status) from error
-        except (OSError, ClientError) as error:
-            raise Unreachable(f"{address}: {why(error)}") from error
-        return cast(ResettingWebSocket, socket)
-
     async def open_http(
         self, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None, on_health: OnHealth | None
     ) -> HttpLink:
@@ -71,13 +50,6 @@ class HttpConnector:
     async def read_health(self, address: str, headers: Mapping[str, str]) -> Health:
         return await read_health(self._session, address, headers)
 
-    async def read_readiness(self, address: str, headers: Mapping[str, str]) -> tuple[int, bool]:
-        try:
-            async with self._session.get(f"{address}/readyz", headers=headers) as response:
-                return response.status, SICK_HEADER in response.headers
-        except (OSError, ClientError) as error:
-            raise Unreachable(f"{address}: {why(error)}") from error
-
     async def close(self) -> None:
         sessions = self._opened, *(() if self._http is None else (self._http.quick, self._http.polling))
         self._opened = self._http = None
@@ -87,12 +59,13 @@ class HttpConnector:
 
 def open_session(trust: CaFile | None, connections_max: int = CONNECTIONS_MAX) -> ClientSession:
     """Returns an HTTP session without a DNS cache, because a node may move to another IP address."""
-    resolver = ThreadedResolver(cast(asyncio.AbstractEventLoop, _Lookups()))
+    # The resolver calls only these two methods of its event loop.
+    lookups = SimpleNamespace(**{name: partial(look_up, name) for name in ("getaddrinfo", "getnameinfo")})
+    resolver = ThreadedResolver(cast(asyncio.AbstractEventLoop, lookups))
     return ClientSession(
-        connector=ResettingConnector(ttl_dns_cache=0, limit=connections_max, resolver=resolver),
+        connector=_ResettingConnector(ttl_dns_cache=0, limit=connections_max, resolver=resolver),
         request_class=ClientRequest if trust is None else _trusting(trust),
-        response_class=ResettingResponse,
-        ws_response_class=ResettingWebSocket,
+        response_class=_ResettingResponse,
     )
 
 
@@ -117,19 +90,33 @@ def open_polling_session(trust: CaFile | None) -> ClientSession:
     return open_session(trust, 0 if files_max == resource.RLIM_INFINITY else files_max // 2)
 
 
-class _Lookups:
-    """The methods of the event loop that `ThreadedResolver` calls. They also work without the loop's thread pool.
-    That pool rejects all work after the main thread has returned, and gevent turns its threads into greenlets."""
+class _ResettingConnector(TCPConnector):
+    """Ends its connections with a reset, for the reason in `tcp`."""
 
-    async def getaddrinfo(self, *arguments: Any, **options: Any) -> Any:
-        return await _look_up("getaddrinfo", *arguments, **options)
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._protocols: WeakSet[ResponseHandler] = WeakSet()
 
-    async def getnameinfo(self, *arguments: Any) -> Any:
-        return await _look_up("getnameinfo", *arguments)
+    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+        connection = await super().connect(*arguments, **options)
+        protocol, transport = connection.protocol, connection.transport
+        if protocol is not None and transport is not None and protocol not in self._protocols:
+            self._protocols.add(protocol)
+            end_with_reset(protocol, transport)
+        return connection
+
+    def close(self, **options: Any) -> Any:
+        for protocol in tuple(self._protocols):
+            if protocol.transport is not None:
+                protocol.transport.abort()
+        return super().close(**options)
 
 
-async def _look_up(function: str, *arguments: Any, **options: Any) -> Any:
-    if not has_greenlets():
-        with suppress(RuntimeError):
-            return await getattr(asyncio.get_running_loop(), function)(*arguments, **options)
-    return await in_new_thread(partial(original("socket", function), *arguments, **options), "mufakat finds a host")
+class _ResettingResponse(ClientResponse):
+    """aiohttp closes a response if its request fails or is cancelled. It releases one that has ended normally."""
+
+    def close(self) -> None:
+        # Closing the transport would first write its buffer, and wait for the end of TLS.
+        if self.connection is not None and self.connection.transport is not None:
+            self.connection.transport.abort()
+        super().close()

@@ -22,10 +22,12 @@ import msgspec
 
 from .._runtime.tasks import start_task
 from .._values.encoding import encode
-from .connector import Connector, NotUpgraded, Socket
+from .async_socket import AsyncSocket
+from .connector import Connector, NotUpgraded
 from .frames import PING, PONG, TEXT
 from .link import (
     CONNECT_SECONDS,
+    CONNECTION_ERRORS,
     DECODING_ERRORS,
     RENEWALS,
     TIMEOUT_MS_MAX,
@@ -93,7 +95,7 @@ class WebSocketLink:
     def __init__(
         self,
         address: str,
-        socket: Socket,
+        socket: AsyncSocket,
         greeting: Mapping[str, Any],
         parse_float: ParseFloat | None = None,
         on_lost: OnLost | None = None,
@@ -318,7 +320,7 @@ class WebSocketLink:
     async def _write_frame(self, frame: bytes) -> None:
         try:
             await self._socket.send_frame(frame, TEXT)
-        except self._socket.errors as error:
+        except CONNECTION_ERRORS as error:
             self._end(f"the connection broke: {error}")
 
     def _take_frame(self) -> bytes:
@@ -332,7 +334,7 @@ class WebSocketLink:
         return b"[%b]" % b",".join(taken.values())
 
     async def _read(self) -> None:
-        why, errors = "the node closed the connection", self._socket.errors + DECODING_ERRORS
+        why = "the node closed the connection"
         try:
             while True:
                 message = await self._socket.receive()
@@ -345,14 +347,14 @@ class WebSocketLink:
                     self._ponging = start_task(self._pong(message.data), name="mufakat sends a pong")
                 elif message.type != PONG:
                     break
-        except errors as error:
+        except (*CONNECTION_ERRORS, *DECODING_ERRORS) as error:
             why = f"the connection broke: {error}"
         finally:
             self._end(why)
 
     async def _pong(self, data: bytes) -> None:
         # The reader notices a broken connection.
-        with suppress(*self._socket.errors):
+        with suppress(*CONNECTION_ERRORS):
             await self._socket.send_frame(data, PONG)
 
     def _uncount(self, number: int) -> None:
@@ -453,7 +455,7 @@ class WebSocketLink:
     async def _ping(self) -> None:
         try:
             await self._socket.send_frame(b"", PING)
-        except self._socket.errors as error:
+        except CONNECTION_ERRORS as error:
             self._end(f"the connection broke: {error}")
         finally:
             self._writing = None
