@@ -1,12 +1,12 @@
-"""Finds the cluster of `mufakat up` without the launcher, whose import takes longer than the rest of a command.
+"""Finds the cluster of `mufakat up` without the launcher, whose import takes over half as long as a command.
 
 The launcher writes a *shortcut* into the home folder: the addresses, the credentials, and what each node must report.
 If the file is outdated or a node reports anything else, the command asks the launcher, which explains the problem.
 """
 
 import os
-import socket
-from contextlib import ExitStack, suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -40,7 +40,7 @@ class Shortcut(msgspec.Struct, frozen=True):
                     if data_dir and self._get(url, "/status", is_public=False).get("data_dir") != data_dir:
                         return ()
                     found.append(url)
-        except OSError, ValueError, RecursionError, msgspec.DecodeError:
+        except OSError, HTTPException, ValueError, RecursionError, msgspec.DecodeError:
             return ()
         return tuple(found)
 
@@ -49,24 +49,21 @@ class Shortcut(msgspec.Struct, frozen=True):
         return all(url.replace("//localhost:", "//127.0.0.1:") in self.nodes for url in urls)
 
     def _get(self, url: str, path: str, *, is_public: bool) -> dict[str, Any]:
-        """Returns the body of a node's response. `http.client` would import the package `email`."""
-        from mufakat._connection.ca_file import ca_file_of
-        from mufakat._connection.frames import END_OF_HEAD, request_of
+        """Returns the body of a node's response."""
+        host, headers = urlsplit(url).netloc, {}
+        connection = HTTPConnection(host, timeout=RESPONSE_SECONDS)
+        if not is_public and url.startswith("https:"):
+            from mufakat._connection.ca_file import ca_file_of
 
-        parts, headers = urlsplit(url), {"Connection": "close"}
-        with ExitStack() as stack:
-            connection = stack.enter_context(socket.create_connection((parts.hostname, parts.port), RESPONSE_SECONDS))
-            if not is_public and parts.scheme == "https":
-                if (trust := ca_file_of(self.ca)) is None:
-                    return {}
-                connection = stack.enter_context(
-                    trust.context().wrap_socket(connection, server_hostname=parts.hostname)
-                )
-            if not is_public and self.token:
-                headers["Authorization"] = f"Bearer {self.token}"
-            connection.sendall(request_of(url, path, headers))
-            response = stack.enter_context(connection.makefile("rb")).read(RESPONSE_BYTES_MAX)
-        return msgspec.json.decode(response.partition(END_OF_HEAD)[2], type=dict[str, Any])
+            if (trust := ca_file_of(self.ca)) is None:
+                return {}
+            connection = HTTPSConnection(host, timeout=RESPONSE_SECONDS, context=trust.context())
+        if not is_public and self.token:
+            headers["Authorization"] = f"Bearer {self.token}"
+        with closing(connection):
+            connection.request("GET", path, headers=headers)
+            with connection.getresponse() as response:
+                return msgspec.json.decode(response.read(RESPONSE_BYTES_MAX), type=dict[str, Any])
 
 
 def stamp_of(home: str) -> str:
