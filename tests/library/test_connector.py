@@ -129,25 +129,31 @@ async def test_program_without_its_files_needs_them_only_for_plain_http(set_up, 
 
 #: Makes its first call after the main thread has returned, when imports and lookups are restricted.
 PROGRAM = """
-import sys, threading, mufakat.sync
+import asyncio, sys, threading
+
+def on_event(event, arguments):
+    if event == "import" and arguments[0] == "aiohttp.client":
+        print("in the loop" if asyncio._get_running_loop() else "beside the loop")
 
 def call():
     threading.main_thread().join()
-    print(mufakat.sync.connect(sys.argv[1]).cache().get("absent"), "aiohttp" in sys.modules)
+    print(mufakat.sync.connect(sys.argv[1]).cache().get("absent"))
 
+sys.addaudithook(on_event)
+import mufakat.sync
 threading.Thread(target=call).start()
 """
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_blocked", [False, True])
-async def test_program_imports_aiohttp_only_if_websockets_are_blocked(node, proxy, is_blocked):
+async def test_program_imports_aiohttp_only_for_plain_http_and_not_in_its_event_loop(node, proxy, is_blocked):
     address = (proxy if is_blocked else node).replace("127.0.0.1", "localhost")
     program = await asyncio.create_subprocess_exec(sys.executable, "-c", PROGRAM, address, stdout=subprocess.PIPE)
 
     printed, _ = await asyncio.wait_for(program.communicate(), 60)
 
-    assert f"None {is_blocked}" == printed.decode().strip()
+    assert ["beside the loop"] * is_blocked + ["None"] == printed.decode().splitlines()
 
 
 async def test_next_ip_address_of_a_name_is_tried(set_up, nowhere, monkeypatch):

@@ -30,8 +30,19 @@ def test_version_is_that_of_the_command():
     assert f"mufakat, version {mufakat.__version__}\n" in CliRunner().invoke(AllCommands(None), "--version").stdout
 
 
-@pytest.mark.long
-def test_public_modules_are_attributes_and_a_client_imports_nothing_in_its_event_loop():
-    program = "import sys, mufakat; mufakat.errors.Refused; mufakat.connect; print('aiohttp' in sys.modules)"
+FIRST_CALL = """
+import asyncio, sys, mufakat
 
-    assert "True\n" == subprocess.check_output([sys.executable, "-c", program], text=True)
+async def main(client):
+    loaded = set(sys.modules)
+    await client.cache().get("absent")
+    print(sorted(sys.modules.keys() - loaded))
+
+mufakat.errors.Refused
+asyncio.run(main(mufakat.connect(sys.argv[1])))
+"""
+
+
+@pytest.mark.long
+def test_public_modules_are_attributes_and_a_client_imports_nothing_in_its_event_loop(node):
+    assert "[]\n" == subprocess.check_output([sys.executable, "-c", FIRST_CALL, node], text=True)

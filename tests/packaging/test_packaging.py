@@ -34,7 +34,7 @@ def test_the_packages_have_their_type_markers_and_the_licence():
 
 
 def test_server_commands_do_not_import_the_library(tmp_path):
-    """The library imports aiohttp, which would slow down the start of `mufakat up`."""
+    """The library and aiohttp would slow down the start of `mufakat up`."""
     program = "import sys, mufakat_server.services.cli.main; print({'aiohttp', 'mufakat'} & set(sys.modules))"
 
     assert "set()" == run(sys.executable, "-c", program, cwd=tmp_path)

@@ -668,7 +668,7 @@ def test_mistyped_command_gets_a_suggestion(arguments, meant):
 
 @pytest.mark.long
 def test_help_and_completion_do_not_import_the_library():
-    """The library imports aiohttp, which is slow to load."""
+    """The library and aiohttp are slow to load."""
     program = (
         "import sys; from mufakat_cli import entry\n"
         "try: entry.main()\n"

@@ -5,11 +5,14 @@ Only a response with a body needs aiohttp, so most programs never import it.
 
 import asyncio
 import ssl
+import sys
 from collections.abc import Mapping
 from functools import cache
+from importlib import import_module
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode, urljoin, urlsplit
 
+from .._runtime.system_threads import in_new_thread
 from .async_socket import AsyncSocket
 from .ca_file import CaFile
 from .frames import Handshake, Head, request_of
@@ -38,6 +41,7 @@ class Connector:
     def __init__(self, trust: CaFile | None) -> None:
         self._trust = trust
         self._http: HttpConnector | None = None
+        self._importing = asyncio.Lock()
 
     async def open_socket(self, address: str, query: Mapping[str, str], headers: Mapping[str, str]) -> AsyncSocket:
         """Opens the WebSocket `/stream`, without a timeout. Raises `Unreachable` or `NotUpgraded`."""
@@ -59,24 +63,30 @@ class Connector:
         self, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None, on_health: OnHealth | None
     ) -> HttpLink:
         """Returns a link without a WebSocket. Raises `Unreachable` if no Mufakat node responds."""
-        return await self._with_aiohttp(address).open_http(address, headers, parse_float, on_health)
+        http = await self._with_aiohttp(address)
+        return await http.open_http(address, headers, parse_float, on_health)
 
     async def read_health(self, address: str, headers: Mapping[str, str]) -> Health:
         """Returns the identity of a node. Raises `Unreachable`."""
-        return await self._with_aiohttp(address).read_health(address, headers)
+        http = await self._with_aiohttp(address)
+        return await http.read_health(address, headers)
 
     async def close(self) -> None:
         if self._http is not None:
             await self._http.close()
 
-    def _with_aiohttp(self, address: str) -> HttpConnector:
+    async def _with_aiohttp(self, address: str) -> HttpConnector:
         if self._http is None:
             try:
+                async with self._importing:
+                    if "aiohttp" not in sys.modules:
+                        # This import is slow, and would block the other tasks of the program.
+                        await in_new_thread(lambda: import_module("aiohttp"), "mufakat imports aiohttp")
                 from .sessions import HttpConnector
             except ImportError as error:
                 advice = "if Mufakat was upgraded or moved, restart this program"
                 raise Unreachable(f"{address}: {error}; {advice}") from error
-            self._http = HttpConnector(self._trust)
+            self._http = self._http or HttpConnector(self._trust)
         return self._http
 
     async def _get(self, address: str, target: str, headers: Mapping[str, str]) -> tuple[AsyncSocket, Head]:
