@@ -4,11 +4,10 @@ aiohttp has such a client, but its import takes almost as long as all the rest o
 """
 
 import asyncio
-import os
 from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
-from .frames import CLOSE, END_OF_HEAD, NORMAL_CLOSURE, Head, frame_of, head_of, take_message
+from .frames import CLOSE, END_OF_HEAD, NORMAL_CLOSURE, Head, Payload, fill_masks, frame_of, head_of, take_message
 from .link import CONNECTION_ERRORS
 from .tcp import end_with_reset
 
@@ -21,7 +20,7 @@ HEAD_BYTES_MAX = 64 << 10
 class Message(NamedTuple):
     #: The opcode.
     type: int
-    data: bytes
+    data: Payload
 
 
 class AsyncSocket(asyncio.Protocol):
@@ -34,6 +33,7 @@ class AsyncSocket(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._received = bytearray()
         self._fragments: list[bytearray] = []
+        self._masks: list[bytes] = []
         #: The receiving task waits for this future.
         self._arrival: asyncio.Future[None] | None = None
         #: Set when the connection is lost, or the server's close frame is read.
@@ -56,7 +56,7 @@ class AsyncSocket(asyncio.Protocol):
 
     async def receive(self) -> Message:
         """Returns the next message, or `CLOSE` after the last one. Does not answer a ping. Raises `InvalidFrame`."""
-        while (message := take_message(self._received, self._fragments)) is None:
+        while not self._received or (message := take_message(self._received, self._fragments)) is None:
             if self._ended.is_set():
                 return Message(CLOSE, b"")
             await self._next_arrival()
@@ -64,11 +64,11 @@ class AsyncSocket(asyncio.Protocol):
             self._ended.set()
         return Message(*message)
 
-    async def send_frame(self, payload: bytes, opcode: int) -> None:
+    async def send_frame(self, payload: Payload, opcode: int) -> None:
         """Writes a frame, and then waits while the transport's buffer is full. Raises one of `CONNECTION_ERRORS`."""
         if self._transport.is_closing():
             raise ConnectionResetError("the connection is closed")
-        self._transport.write(frame_of(opcode, payload, os.urandom(4)))
+        self._transport.write(frame_of(opcode, payload, (self._masks or fill_masks(self._masks)).pop()))
         if not self._writable.is_set():
             await self._writable.wait()
 

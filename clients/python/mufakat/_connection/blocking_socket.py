@@ -12,7 +12,6 @@ import ssl
 import sys
 import time
 from collections.abc import Callable, Mapping
-from struct import unpack
 from traceback import walk_tb
 from typing import Any
 from urllib.parse import urlsplit
@@ -28,6 +27,8 @@ from .frames import (
     TEXT,
     Handshake,
     InvalidFrame,
+    Payload,
+    fill_masks,
     frame_of,
     head_of,
     request_of,
@@ -44,9 +45,6 @@ REQUEST_BYTES_MAX = 16 << 10
 SEND_BUFFER_BYTES = 8 * REQUEST_BYTES_MAX
 #: More than a TLS record, so that no decrypted data stays behind where `poll` cannot see it.
 READ_BYTES = 64 << 10
-
-#: Masks must be unpredictable (section 5.3). One system call fetches this many.
-_MASKS_COUNT = 256
 
 
 class BlockingSocket:
@@ -146,7 +144,7 @@ class BlockingSocket:
                     raise self._broken("the node has rejected the frame")
         return answer
 
-    def _wait_for_message(self, until_s: float) -> bytes:
+    def _wait_for_message(self, until_s: float) -> Payload:
         # Silence is a sum of timeouts, because a pause of this process says nothing about the node.
         silent_s = 0.0
         while not self._received or (message := self._take_message()) is None:
@@ -166,10 +164,8 @@ class BlockingSocket:
                 self._send(PING, b"")
         return message
 
-    def _send(self, opcode: int, payload: bytes) -> None:
-        if not self._masks:
-            self._masks += unpack("4s" * _MASKS_COUNT, os.urandom(4 * _MASKS_COUNT))
-        self._socket.sendall(frame_of(opcode, payload, self._masks.pop()))
+    def _send(self, opcode: int, payload: Payload) -> None:
+        self._socket.sendall(frame_of(opcode, payload, (self._masks or fill_masks(self._masks)).pop()))
 
     def _receive(self, seconds: float) -> bool:
         """Reads into the buffer. Returns False if nothing arrives in time."""
@@ -184,7 +180,7 @@ class BlockingSocket:
         self._received += data
         return True
 
-    def _take_message(self) -> bytes | None:
+    def _take_message(self) -> Payload | None:
         """Removes frames from the buffer until a message is complete. Returns None if it is still incomplete."""
         try:
             while (message := take_message(self._received, self._fragments)) is not None:

@@ -8,7 +8,7 @@ from base64 import b64encode
 from collections.abc import Mapping
 from functools import cache
 from hashlib import sha1
-from struct import pack
+from struct import pack, unpack
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes, urlsplit
 
@@ -16,9 +16,13 @@ CONTINUATION, TEXT, CLOSE, PING, PONG = 0, 1, 8, 9, 10
 NORMAL_CLOSURE = (1000).to_bytes(2)
 END_OF_HEAD = b"\r\n\r\n"
 
+type Payload = bytes | bytearray
+
 _FINAL = _MASKED = 0x80
 #: The number of further length bytes, by the length field of a frame.
 _LENGTH_BYTES = {126: 2, 127: 8}
+#: One system call fetches this many masks.
+_MASKS_COUNT = 256
 #: From this size on, four calls of `translate` mask a payload faster than one XOR of integers.
 _TRANSLATED_BYTES_MIN = 400
 #: The server appends this text to the client's key, and returns the hash (section 1.3).
@@ -94,10 +98,16 @@ class Handshake:
         )
 
 
-def frame_of(opcode: int, payload: bytes, mask: bytes) -> bytes:
-    """Returns a frame. The four bytes of `mask` must be unpredictable (section 5.3)."""
+def fill_masks(masks: list[bytes]) -> list[bytes]:
+    """Adds unpredictable masks (section 5.3) to the supply of one connection, and returns that supply."""
+    masks += unpack("4s" * _MASKS_COUNT, os.urandom(4 * _MASKS_COUNT))
+    return masks
+
+
+def frame_of(opcode: int, payload: Payload, mask: bytes) -> bytes:
+    """Returns a frame. `mask` is an unused one of `fill_masks`."""
     size = len(payload)
-    masked: bytes | bytearray
+    masked: Payload
     if size < _TRANSLATED_BYTES_MIN:
         masked = (int.from_bytes(payload) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
     else:
@@ -116,7 +126,7 @@ def _xor_table(byte: int) -> bytes:
     return bytes(each ^ byte for each in range(256))
 
 
-def take_message(received: bytearray, fragments: list[bytearray]) -> tuple[int, bytes] | None:
+def take_message(received: bytearray, fragments: list[bytearray]) -> tuple[int, Payload] | None:
     """Removes frames from `received` until a message is complete. Returns its opcode and its payload, or None.
 
     Args:
@@ -136,7 +146,7 @@ def take_message(received: bytearray, fragments: list[bytearray]) -> tuple[int, 
         opcode, payload = first & ~_FINAL, received[start:end]
         del received[:end]
         if first == TEXT | _FINAL or opcode in (CLOSE, PONG) or (first == PING | _FINAL and size < 126):
-            return opcode, bytes(payload)
+            return opcode, payload
         if opcode not in (TEXT, CONTINUATION):
             raise InvalidFrame("a frame is invalid")
         fragments.append(payload)

@@ -214,7 +214,7 @@ class Reader:
         self._frame = msgspec.json.Decoder(Frame, float_hook=parse_float).decode
         self._body = msgspec.json.Decoder(dict[str, Any], float_hook=parse_float).decode
 
-    def frame(self, text: bytes | str) -> Frame:
+    def frame(self, text: bytes | bytearray | str) -> Frame:
         """Decodes a WebSocket frame. Raises `ValueError` or `msgspec.DecodeError` if it is malformed."""
         try:
             return self._frame(text)

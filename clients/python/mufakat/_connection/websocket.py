@@ -352,7 +352,7 @@ class WebSocketLink:
         finally:
             self._end(why)
 
-    async def _pong(self, data: bytes) -> None:
+    async def _pong(self, data: bytes | bytearray) -> None:
         # The reader notices a broken connection.
         with suppress(*CONNECTION_ERRORS):
             await self._socket.send_frame(data, PONG)
