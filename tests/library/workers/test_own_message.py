@@ -6,6 +6,7 @@ import inspect
 import threading
 import weakref
 from contextlib import contextmanager, suppress
+from math import nan
 
 import pytest
 
@@ -121,6 +122,21 @@ async def test_a_job_that_drops_a_call_fails(name, kind):
             nack = await node.wait_asked("queue.nack")
 
     assert f"`{name}` was never awaited" in nack.body["reason"] and not node.of("queue.ack")
+
+
+async def test_a_failing_job_may_leave_calls_unstarted():
+    async with scripted() as (mk, node):
+
+        @mk.queue("q").worker
+        async def job(number):
+            for call in [mk.queue("q").send(nan) for _ in range(2 * number)]:
+                await call
+
+        async with concurrently(mk.run()):
+            await node.deliver(1)
+            assert "nan" in (await node.wait_asked("queue.nack")).body["reason"]
+            await node.deliver(0)
+            await node.wait_asked("queue.ack")
 
 
 def test_each_async_method_of_a_public_class_is_checked():

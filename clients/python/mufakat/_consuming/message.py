@@ -246,7 +246,8 @@ class Message[Payload]:
     ) -> bool:
         assert self._body is not None and self._await_check is not None, "`__aenter__` was called"
         is_stopped = self._body.end(error)
-        if (dropped := self._await_check.end()) and error is None:
+        # A worker has already concluded a job that failed, and such a job may leave calls unstarted.
+        if (dropped := self._await_check.end()) and error is None and self.outcome is None:
             await self._leave(_never_awaited(dropped))
             raise _never_awaited(dropped)
         await self._leave(error)
@@ -522,7 +523,7 @@ async def ack_many(client: ClientBase, messages: Iterable[Message[Any]]) -> list
 def _never_awaited(dropped: str) -> RuntimeError:
     return RuntimeError(
         f"{dropped} Add `await`. In a function without `async`, use `mufakat.sync.current_message()` and a client of "
-        "`mufakat.sync`."
+        "`mufakat.sync`. To skip a call on purpose, `close()` its coroutine."
     )
 
 

@@ -45,13 +45,14 @@ class AwaitCheck:
         self._calls.append(call)
 
     def take_dropped(self) -> str | None:
-        """Returns a sentence that names the dropped calls, if there are any. Forgets all recorded calls."""
+        """Returns a sentence that names the dropped calls, if there are any. Reports each of them once."""
         if not self._calls:
             return None
         calls, self._calls = self._calls, []
         unstarted = [(ref(each), each.__qualname__) for each in calls if _is_unstarted(each)]
         # A coroutine that outlives this list has another owner, such as a new task, which may still run it.
         del calls
+        self._calls += filter(None, (call() for call, _ in unstarted))
         if not (dropped := dict.fromkeys(f"`{name}`" for call, name in unstarted if call() is None)):
             return None
         return f"The call of {' and '.join(dropped)} was never awaited, so it did nothing."
