@@ -1,8 +1,9 @@
 """Tests that a conversion keeps each key of a dict, and does not hide a renamed field behind its default."""
 
 import copy
+from collections import OrderedDict
 from dataclasses import dataclass, make_dataclass
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 from operator import attrgetter, itemgetter
 from typing import Annotated, Any, NamedTuple, NotRequired
@@ -52,7 +53,6 @@ PLACES = {
     "typed dict": (lambda kind: TypedDict("Outer", {"item": kind}), in_field, itemgetter("item")),
     "named tuple": (lambda kind: NamedTuple("Pair", [("item", kind)]), lambda value: [value], item),
     "dataclass": (holder(dataclass), in_field, item),
-    "post_init": (holder(dataclass, __post_init__=lambda self: None), in_field, item),
     "attrs": (holder(attrs.define), in_field, item),
     "generic": (lambda kind: Page[kind], in_field, item),
     "tagged": (
@@ -73,6 +73,16 @@ PLACES = {
         lambda kind: model_of(list[kind] | dict[str, int]),
         lambda value: in_field([value]),
         lambda made: made.item[0],
+    ),
+    "model's ordered dict": (
+        lambda kind: model_of(OrderedDict[str, kind]),
+        lambda value: in_field({"a": value}),
+        lambda made: made.item["a"],
+    ),
+    "model's named tuple": (
+        lambda kind: model_of(NamedTuple("Pair", [("item", kind)])),
+        lambda value: in_field([value]),
+        lambda made: made.item.item,
     ),
     "root model": (lambda kind: pydantic.RootModel[kind], lambda value: value, attrgetter("root")),
     "pydantic dataclass": (holder(pydantic.dataclasses.dataclass), in_field, item),
@@ -108,16 +118,36 @@ def test_type_that_contains_itself_keeps_its_keys_at_each_depth():
     assert order == as_type({"order": {"id": 1}, "branches": [{"order": order}]}, Branch).branches[0].order
 
 
-@pytest.mark.parametrize("change", [lambda orders: orders[::-1], lambda orders: orders[:1]])
-def test_key_is_refused_if_the_program_has_moved_its_dict(change):
-    def move(self) -> None:
-        self.item = change(self.item)
+def reverse(holder):
+    holder.item = holder.item[::-1]
 
-    kind = holder(dataclass, __post_init__=move)(list[Order])
 
-    assert change([{"id": 1}, {"id": 2}]) == as_type(in_field([{"id": 1}, {"id": 2}]), kind).item
-    with pytest.raises(msgspec.ValidationError, match="Order would lose the key `a`"):
-        as_type(in_field([{"id": 1, "a": 1}, {"id": 2}]), kind)
+@pytest.mark.parametrize(
+    "kind",
+    [
+        holder(dataclass, __post_init__=reverse)(list[Order]),
+        holder(pydantic.dataclasses.dataclass, __post_init__=reverse)(list[Order]),
+        holder(lambda kind: kind, (pydantic.BaseModel,), model_post_init=lambda self, _: reverse(self))(list[Order]),
+        model_of(Annotated[list[Order], pydantic.AfterValidator(lambda orders: orders[::-1])]),
+    ],
+)
+def test_key_is_refused_if_the_program_may_have_moved_its_dict(kind):
+    assert [{"id": 2}, {"id": 1}] == as_type(in_field([{"id": 1}, {"id": 2}]), kind).item
+    with pytest.raises(msgspec.ValidationError, match="Order would lose the key `owner`"):
+        as_type(in_field([{"id": 1, "owner": "ann"}, {"id": 1, "owner": "ben"}]), kind)
+
+
+def test_model_keeps_a_key_beside_a_time_in_another_notation():
+    class Event(TypedDict):
+        at: datetime
+
+    assert 1 == as_type(in_field({"at": "2026-01-02T10:00:00.000+00:00", "x": 1}), model_of(Event)).item["x"]
+
+
+def test_leading_underscore_is_no_other_spelling():
+    kind = make_dataclass("Document", [("id", int, 0)])
+
+    assert 0 == as_type({"_id": "abc"}, kind).id
 
 
 def test_typed_dict_may_state_its_other_keys():

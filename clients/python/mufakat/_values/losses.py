@@ -47,8 +47,16 @@ def check_of(root: types.Type, convert: Convert, *, is_strict: bool) -> Check | 
     for node in nodes_in(root):
         if type(node) not in _KNOWN:
             raise TypeError(f"the library does not support msgspec's {type(node).__name__}")
-    runs_code = any(_is_of_pydantic(each) or has_post_init(class_of(each)) for each in nodes_in(root))
-    return _Checks(convert, runs_code, is_strict).of(root)
+    return _Checks(convert, any(map(_may_move_typed_dict, nodes_in(root))), is_strict).of(root)
+
+
+def _may_move_typed_dict(node: types.Type) -> bool:
+    """Returns True for a class that contains a `TypedDict`, and runs the program's code after creating it."""
+    kind = class_of(node)
+    if not _is_of_pydantic(node):
+        return has_post_init(kind) and any(isinstance(each, types.TypedDictType) for each in nodes_in(node))
+    schema = repr(kind.__pydantic_core_schema__)
+    return "'typed-dict'" in schema and bool(re.search("'function-|'post_init': [T']", schema))
 
 
 def _is_of_pydantic(node: types.Type) -> bool:
@@ -70,7 +78,8 @@ class _Checks:
     def __init__(self, convert: Convert, runs_code: bool, is_strict: bool) -> None:
         self._convert = convert
         self._is_strict = is_strict
-        #: True if a `__post_init__` or a validator may have changed or moved the converted parts.
+        #: True if a `__post_init__` or a validator may have moved a `TypedDict`. Its other keys could then be
+        #: restored in the wrong place.
         self._runs_code = runs_code
         #: The checks by the id of their node. An entry holds its node, so that the id stays unique.
         self._built: dict[int, tuple[types.Type, Check | None]] = {}
@@ -165,7 +174,7 @@ class _Checks:
                 if key in value:
                     check_field(value[key], made if made is _NOT_FOUND else made.get(name, _NOT_FOUND))
             lost = [key for key in value if key not in keys and (made is _NOT_FOUND or key not in made)]
-            if lost and (extra_type is Never or made is _NOT_FOUND or (runs_code and not _is_part_of(made, value))):
+            if lost and (extra_type is Never or made is _NOT_FOUND or runs_code):
                 raise msgspec.ValidationError(
                     f"{kind.__name__} would lose the key `{lost[0]}`. Add the key to that class, or use `dict`"
                 )
@@ -271,12 +280,9 @@ def _has_form(made: Any, value: Any) -> bool:
         return False
 
 
-def _is_part_of(made: dict[str, Any], value: dict[str, Any]) -> bool:
-    return all(key in value and _has_form(part, value[key]) for key, part in made.items())
-
-
 def _spelling(name: str) -> str:
-    return re.sub(r"[-_. ]", "", name).casefold()
+    """A leading underscore marks another key, such as the `_id` of MongoDB."""
+    return re.sub(r"(?!^)[-_. ]", "", name).casefold()
 
 
 class _Defaults:

@@ -84,7 +84,9 @@ def node_of_pydantic(kind: Any) -> types.Type:
             case "tuple":
                 items = tuple(map(translated, schema["items_schema"]))
                 return types.ListType(items[0]) if schema.get("variadic_item_index") == 0 else types.TupleType(items)
-            case "dict":
+            case "named-tuple":
+                return types.TupleType(tuple(translated(each["schema"]) for each in schema["fields"]))
+            case "dict" | "ordered-dict":
                 is_text = schema.get("keys_schema", {}).get("type", "any") in ("str", "any")
                 key = types.StrType() if is_text else types.CustomType(object)
                 return types.DictType(key, translated(schema.get("values_schema", {})))
