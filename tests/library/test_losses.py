@@ -118,6 +118,11 @@ def test_type_that_contains_itself_keeps_its_keys_at_each_depth():
     assert order == as_type({"order": {"id": 1}, "branches": [{"order": order}]}, Branch).branches[0].order
 
 
+def reversing_init(self, **fields):
+    pydantic.BaseModel.__init__(self, **fields)
+    reverse(self)
+
+
 def reverse(holder):
     holder.item = holder.item[::-1]
 
@@ -128,13 +133,36 @@ def reverse(holder):
         holder(dataclass, __post_init__=reverse)(list[Order]),
         holder(pydantic.dataclasses.dataclass, __post_init__=reverse)(list[Order]),
         holder(lambda kind: kind, (pydantic.BaseModel,), model_post_init=lambda self, _: reverse(self))(list[Order]),
+        holder(lambda kind: kind, (pydantic.BaseModel,), __init__=reversing_init)(list[Order]),
+        holder(attrs.define, item=attrs.field(validator=lambda _, __, orders: orders.reverse()))(list[Order]),
         model_of(Annotated[list[Order], pydantic.AfterValidator(lambda orders: orders[::-1])]),
+        model_of(Annotated[list[Order], pydantic.BeforeValidator(lambda orders: orders[::-1])]),
     ],
 )
 def test_key_is_refused_if_the_program_may_have_moved_its_dict(kind):
     assert [{"id": 2}, {"id": 1}] == as_type(in_field([{"id": 1}, {"id": 2}]), kind).item
     with pytest.raises(msgspec.ValidationError, match="Order would lose the key `owner`"):
         as_type(in_field([{"id": 1, "owner": "ann"}, {"id": 1, "owner": "ben"}]), kind)
+
+
+def test_key_is_refused_if_a_class_around_its_model_may_have_moved_it():
+    kind = holder(dataclass, __post_init__=lambda self: reverse(self.item))(model_of(list[Order]))
+
+    with pytest.raises(msgspec.ValidationError, match="Order would lose the key `owner`"):
+        as_type(in_field(in_field([{"id": 1, "owner": "ann"}, {"id": 1, "owner": "ben"}])), kind)
+
+
+def test_key_is_refused_if_other_code_has_moved_its_dict():
+    @dataclass
+    class Holder:
+        item: list[Order]
+
+        def __getattribute__(self, name):
+            found = object.__getattribute__(self, name)
+            return found[::-1] if name == "item" else found
+
+    with pytest.raises(msgspec.ValidationError, match="Order would lose the key `owner`"):
+        as_type(in_field([{"id": 1, "owner": "ann"}, {"id": 2, "owner": "ben"}]), Holder)
 
 
 def test_model_keeps_a_key_beside_a_time_in_another_notation():

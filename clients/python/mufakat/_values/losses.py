@@ -38,6 +38,8 @@ _LISTS = (types.ListType, types.VarTupleType, types.SetType, types.FrozenSetType
 _DICTS = (types.DictType, getattr(types, "FrozenDictType", types.DictType))
 _WRAPPERS = (types.UnionType, types.Metadata)
 _KNOWN = frozenset({*_SCALARS, *_LISTS, *_DICTS, *_WRAPPERS, *CLASSES, types.TupleType, types.TypedDictType})
+#: Finds a validator, a `model_post_init` or an `__init__` in a schema of pydantic.
+_find_code = re.compile("'function-|'(post_init|custom_init)': [T']").search
 
 logger = logging.getLogger("mufakat")
 
@@ -51,12 +53,20 @@ def check_of(root: types.Type, convert: Convert, *, is_strict: bool) -> Check | 
 
 
 def _may_move_typed_dict(node: types.Type) -> bool:
-    """Returns True for a class that contains a `TypedDict`, and runs the program's code after creating it."""
+    """Returns True for a class that contains a `TypedDict`, and runs code after creating it."""
     kind = class_of(node)
-    if not _is_of_pydantic(node):
-        return has_post_init(kind) and any(isinstance(each, types.TypedDictType) for each in nodes_in(node))
-    schema = repr(kind.__pydantic_core_schema__)
-    return "'typed-dict'" in schema and bool(re.search("'function-|'post_init': [T']", schema))
+    if _is_of_pydantic(node):
+        runs_code = bool(_find_code(repr(kind.__pydantic_core_schema__)))
+    else:
+        has_hook = any(each.validator or each.converter for each in getattr(kind, "__attrs_attrs__", ()))
+        runs_code = has_hook or has_post_init(kind)
+    return runs_code and any(map(_has_typed_dict, nodes_in(node)))
+
+
+def _has_typed_dict(node: types.Type) -> bool:
+    if _is_of_pydantic(node):
+        return "'typed-dict'" in repr(class_of(node).__pydantic_core_schema__)
+    return isinstance(node, types.TypedDictType)
 
 
 def _is_of_pydantic(node: types.Type) -> bool:
@@ -174,7 +184,7 @@ class _Checks:
                 if key in value:
                     check_field(value[key], made if made is _NOT_FOUND else made.get(name, _NOT_FOUND))
             lost = [key for key in value if key not in keys and (made is _NOT_FOUND or key not in made)]
-            if lost and (extra_type is Never or made is _NOT_FOUND or runs_code):
+            if lost and (extra_type is Never or made is _NOT_FOUND or runs_code or _differs(made, value)):
                 raise msgspec.ValidationError(
                     f"{kind.__name__} would lose the key `{lost[0]}`. Add the key to that class, or use `dict`"
                 )
@@ -278,6 +288,14 @@ def _has_form(made: Any, value: Any) -> bool:
         return bool(made == value or msgspec.json.decode(encode(made)) == value)
     except TypeError, ValueError:
         return False
+
+
+def _differs(made: dict[str, Any], value: dict[str, Any]) -> bool:
+    """A conversion keeps text and integers. If they differ, other code has moved the dict, such as a property."""
+    return any(
+        type(part) in (str, int) and type(part) is type(sent := value.get(key)) and part != sent
+        for key, part in made.items()
+    )
 
 
 def _spelling(name: str) -> str:

@@ -66,9 +66,7 @@ def node_of_pydantic(kind: Any) -> types.Type:
                     named[name] = types.Metadata(types.AnyType())
                     named[name].type = translated(definitions[name])
                 return named[name]
-            case "default" | "nullable" | "function-after":
-                return translated(inner)
-            case "function-before" | "function-wrap" if inner.get("type") in ("model", "dataclass", "definition-ref"):
+            case "default" | "nullable" | "function-after" | "function-before" | "function-wrap":
                 return translated(inner)
             case "json-or-python":
                 return translated(schema["json_schema"])
@@ -96,7 +94,7 @@ def node_of_pydantic(kind: Any) -> types.Type:
                 return PydanticClass(schema["cls"], (types.Field("root", "", translated(inner)),))
             case "model" | "dataclass":
                 return PydanticClass(schema["cls"], fields_in(inner))
-        # This is a scalar, or a validator of the program decides what the value means.
+        # This is a scalar, or a plain validator of the program decides what the value means.
         return types.AnyType()
 
     def fields_in(schema: Mapping[str, Any]) -> tuple[types.Field, ...]:
