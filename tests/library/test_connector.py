@@ -175,6 +175,19 @@ async def test_redirect_to_another_server_drops_the_token():
     assert requests[1].startswith(b"GET /stream?a=1,2 ")
 
 
+async def test_redirect_to_the_same_server_keeps_the_password():
+    async def respond(reader, writer):
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(REDIRECT % f"http://127.0.0.1:{port}/next".encode() if len(requests) == 1 else RESPONSES["401"])
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        requests, port = [], server.sockets[0].getsockname()[1]
+        await outcome_of(mufakat.Client(f"http://me:secret@127.0.0.1:{port}"))
+
+    assert [True, True] == [b"Authorization: Basic" in each for each in requests]
+
+
 @pytest.mark.parametrize(
     ("address", "line"),
     [
@@ -190,8 +203,9 @@ def test_request_has_the_parts_of_its_address(address, line):
 
 async def test_password_and_token_exclude_each_other(nowhere):
     client = mufakat.Client(nowhere.replace("//", "//me:secret@"), token="t")
+    outcome = await outcome_of(client)
 
-    assert "both a password and a token" in await outcome_of(client)
+    assert "both a password and a token" in outcome and "secret" not in outcome
 
 
 @pytest.fixture

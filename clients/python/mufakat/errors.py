@@ -17,6 +17,7 @@ The class of an error shows whether the request may have been executed. But afte
 `give_back`, a `reject`, and an `ack` without follow-up messages; see `Message.ack`.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -31,6 +32,8 @@ class MufakatError(Exception):
     """
 
     def __init__(self, detail: str, *, reason: str = "", facts: Mapping[str, Any] | None = None) -> None:
+        # The address of a node may have a password for a proxy.
+        detail = re.sub(r"(https?://[^/:@\s]*):[^/\s]*@", r"\1:***@", detail)
         super().__init__(detail)
         self.detail = detail
         self.reason = reason

@@ -102,7 +102,10 @@ class Connector:
                     raise Unreachable(f"{address} is not the client port of a node")
                 url = urlsplit(urljoin(origin + target, ",".join(head.fields["location"])))
                 origin, target = f"{url.scheme}://{url.netloc}", f"{url.path or '/'}?{url.query}".removesuffix("?")
-                if origin != address:
+                if _server_of(origin) == _server_of(address):
+                    # The address may have a password for a proxy.
+                    origin = address
+                else:
                     headers = {name: value for name, value in headers.items() if name != "Authorization"}
         except OSError as error:
             raise Unreachable(f"{address}: {why_not_connected(error)}") from error
@@ -127,6 +130,11 @@ class Connector:
         except BaseException:
             socket.reset()
             raise
+
+
+def _server_of(origin: str) -> tuple[str, str | None, int]:
+    url = urlsplit(origin)
+    return url.scheme, url.hostname, url.port or (443 if url.scheme == "https" else 80)
 
 
 @cache

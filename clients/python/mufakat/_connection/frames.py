@@ -43,7 +43,7 @@ class Head(NamedTuple):
 
 
 def request_of(address: str, target: str, headers: Mapping[str, str]) -> bytes:
-    """Returns a GET request. It names its user agent, because web application firewalls may require that.
+    """Returns a GET request. It has `User-Agent` and `Accept`, because web application firewalls may require them.
 
     Raises:
         ValueError: the host name is invalid, or the address has a password although `headers` has a token.
@@ -53,7 +53,7 @@ def request_of(address: str, target: str, headers: Mapping[str, str]) -> bytes:
     if not host.isascii():
         name, colon, port = host.partition(":")
         host = name.encode("idna").decode() + colon + port
-    fields = {**headers, "Host": host, "User-Agent": "mufakat"}
+    fields = {**headers, "Host": host, "User-Agent": "mufakat", "Accept": "*/*"}
     if user:
         if "Authorization" in headers:
             raise ValueError("a request cannot have both a password and a token; remove one of them")
