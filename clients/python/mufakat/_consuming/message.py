@@ -246,7 +246,7 @@ class Message[Payload]:
     ) -> bool:
         assert self._body is not None and self._await_check is not None, "`__aenter__` was called"
         is_stopped = self._body.end(error)
-        # A worker has already concluded a job that failed, and such a job may leave calls unstarted.
+        # A worker has already checked and concluded its job. An error here would end `run`.
         if (dropped := self._await_check.end()) and error is None and self.outcome is None:
             await self._leave(_never_awaited(dropped))
             raise _never_awaited(dropped)

@@ -24,11 +24,6 @@ class _Annotation:
 ANNOTATION: Any = _Annotation()
 
 
-def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    # By default, an annotation with a name that only type checkers import would raise an error.
-    return inspect.signature(function, annotation_format=Format.FORWARDREF)
-
-
 def check_runs(function: Callable[..., Any], name: str) -> None:
     """Raises `TypeError` if a call would not run the function. A decorator may run a generator, so it is accepted."""
     if not callable(function):
@@ -65,7 +60,8 @@ def _payload_annotation(
     """Returns the annotation of the first parameter or `Any`, and its description for an error."""
     annotated = _annotated_by(function)
     try:
-        parameters = signature_of(function).parameters.values()
+        # By default, an annotation with a name that only type checkers import would raise an error.
+        parameters = inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()
     except Exception as error:
         if isinstance(error, ValueError) and not hasattr(annotated, "__code__"):
             # Some built-in functions have no signature.

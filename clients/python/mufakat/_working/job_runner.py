@@ -79,6 +79,7 @@ class JobRunner:
             else:
                 await handler.call(message, threads, self._client.calls)
                 message.check_awaited()
+                message.conclude(None)
         except BaseException as error:
             if not is_failure(error):
                 raise
