@@ -74,11 +74,6 @@ PLACES = {
         lambda value: in_field([value]),
         lambda made: made.item[0],
     ),
-    "model's ordered dict": (
-        lambda kind: model_of(OrderedDict[str, kind]),
-        lambda value: in_field({"a": value}),
-        lambda made: made.item["a"],
-    ),
     "model's named tuple": (
         lambda kind: model_of(NamedTuple("Pair", [("item", kind)])),
         lambda value: in_field([value]),
@@ -87,6 +82,13 @@ PLACES = {
     "root model": (lambda kind: pydantic.RootModel[kind], lambda value: value, attrgetter("root")),
     "pydantic dataclass": (holder(pydantic.dataclasses.dataclass), in_field, item),
 }
+# pydantic 2.12 creates this type with a validator, below which an unknown key is refused.
+if pydantic.TypeAdapter(OrderedDict[str, int]).core_schema["type"] == "ordered-dict":
+    PLACES["model's ordered dict"] = (
+        lambda kind: model_of(OrderedDict[str, kind]),
+        lambda value: in_field({"a": value}),
+        lambda made: made.item["a"],
+    )
 
 
 @pytest.mark.parametrize("place", PLACES)
@@ -211,7 +213,9 @@ FIELDS = [("id", int), ("reply_to", str, "")]
 #: Each function makes a new class, because a class is logged only once.
 MAILS = {
     "dataclass": lambda: make_dataclass("Mail", FIELDS, frozen=True),
-    "attrs": lambda: attrs.make_class("Mail", {"id": attrs.field(), "reply_to": attrs.field(default="")}),
+    "attrs": lambda: attrs.make_class(
+        "Mail", {"id": attrs.field(type=int), "reply_to": attrs.field(type=str, default="")}
+    ),
     "struct": lambda: msgspec.defstruct("Mail", FIELDS),
     "model": lambda: pydantic.create_model("Mail", id=(int, ...), reply_to=(str, "")),
     "pydantic dataclass": lambda: pydantic.dataclasses.dataclass(make_dataclass("Mail", FIELDS)),

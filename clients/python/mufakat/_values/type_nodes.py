@@ -84,6 +84,10 @@ def node_of_pydantic(kind: Any) -> types.Type:
                 return types.ListType(items[0]) if schema.get("variadic_item_index") == 0 else types.TupleType(items)
             case "named-tuple":
                 return types.TupleType(tuple(translated(each["schema"]) for each in schema["fields"]))
+            case "call":
+                # pydantic 2.12 describes a named tuple in this way.
+                fields = schema["arguments_schema"].get("arguments_schema", ())
+                return types.TupleType(tuple(translated(each["schema"]) for each in fields))
             case "dict" | "ordered-dict":
                 is_text = schema.get("keys_schema", {}).get("type", "any") in ("str", "any")
                 key = types.StrType() if is_text else types.CustomType(object)
