@@ -114,16 +114,17 @@ class Connector:
         raise Unreachable(f"{address} redirects more than {REDIRECTS_MAX} times")
 
     async def _send(self, origin: str, request: bytes) -> tuple[AsyncSocket, Head]:
-        url, context = urlsplit(origin), None
-        if url.scheme not in ("http", "https") or not url.hostname:
+        scheme, host, port = _server_of(origin)
+        context = None
+        if scheme not in ("http", "https") or not host:
             raise ValueError(f"it redirects to {origin}, which is no HTTP address")
-        if url.scheme == "https":
+        if scheme == "https":
             context = _system_context() if self._trust is None else self._trust.context()
         _, socket = await asyncio.get_running_loop().create_connection(
             AsyncSocket,
-            sock=await connect(url.hostname, url.port or (443 if context else 80)),
+            sock=await connect(host, port),
             ssl=context,
-            server_hostname=url.hostname.rstrip(".") if context else None,
+            server_hostname=host.rstrip(".") if context else None,
         )
         try:
             return socket, await socket.get(request)
