@@ -218,7 +218,7 @@ def _collection(random: Random, part: Case) -> Case:
         (DICTS[-1]({name: part.value}), DICTS[-1][str, part.type], {name: part.form}),
     ]
     # The annotation names only one of the keys.
-    row = TypedDict("Row", {"item": part.type}, total=random.random() < 0.5)  # noqa: UP013
+    row = TypedDict("Row", {"item": part.type}, total=random.random() < 0.5)  # noqa: UP013  # a generated type
     for kind in (row, row | int | None):
         choices.append(({"item": part.value, name: [number]}, kind, {"item": part.form, name: [number]}))
     if isinstance(part.value, str | int | bytes | Decimal):

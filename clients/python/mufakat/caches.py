@@ -342,9 +342,10 @@ class Cache:
             async def load_user(id: int) -> User: ...
 
         A miss returns the function's own result, and a hit returns an equal value of the same type. If that is not
-        possible, the call runs uncached with a warning. It also does if an argument or a captured variable is not a
-        value, such as a number, a list or a dataclass. `await load_user.invalidate(7)` deletes the results of all
-        calls with equal arguments. It needs no ignored arguments.
+        possible, the call runs uncached with a warning. Arguments and captured variables must be values, such as
+        numbers, lists or dataclasses. A call with any other object also runs uncached.
+        `await load_user.invalidate(7)` deletes the results of all calls with equal arguments. It needs no ignored
+        arguments.
 
         Args:
             key: a `str.format` template, such as "user:{user.id}". Give one if other code uses the key too, or if an

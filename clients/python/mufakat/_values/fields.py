@@ -39,7 +39,11 @@ def has_post_init(kind: Any) -> bool:
 
 @lru_cache(1_000)
 def fields_of(kind: Any) -> tuple[Field, ...] | None:
-    """Returns None if the class is none of the four kinds. Raises `TypeError` if msgspec would omit a field."""
+    """Returns the fields of a dataclass, an attrs class, a `Struct` or a named tuple, and None for another class.
+
+    Raises:
+        TypeError: msgspec would omit a field.
+    """
     if (declared := _declared_in(kind)) is None:
         return None
     fields = []

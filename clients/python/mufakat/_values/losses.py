@@ -38,7 +38,8 @@ _LISTS = (types.ListType, types.VarTupleType, types.SetType, types.FrozenSetType
 _DICTS = (types.DictType, getattr(types, "FrozenDictType", types.DictType))
 _WRAPPERS = (types.UnionType, types.Metadata)
 _KNOWN = frozenset({*_SCALARS, *_LISTS, *_DICTS, *_WRAPPERS, *CLASSES, types.TupleType, types.TypedDictType})
-#: Finds a validator, a `model_post_init` or an `__init__` in a schema of pydantic.
+#: Finds a validator, a `model_post_init` or an `__init__` in a schema of pydantic. An enabled hook has the value
+#: `True` or the name of a method.
 _find_code = re.compile("'function-|'(post_init|custom_init)': [T']").search
 
 logger = logging.getLogger("mufakat")
