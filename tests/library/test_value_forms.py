@@ -188,11 +188,12 @@ def test_no_kind_of_dict_passes_for_bytes(kind):
 
 
 def test_bytes_under_a_key_that_a_typed_dict_does_not_name_are_refused():
-    scan = TypedDict("Scan", {"image": bytes})  # noqa: UP013  # the type is used as a value below
+    class Scan(TypedDict):
+        image: bytes
 
-    as_stored(record_of(scan, {"image": b"a", "day": date(2026, 1, 2)}))
+    as_stored(record_of(Scan, {"image": b"a", "day": date(2026, 1, 2)}))
     with pytest.raises(ValueError, match=r"Record\.item cannot be restored"):
-        as_stored(record_of(scan, {"image": b"a", "other": b"a"}))
+        as_stored(record_of(Scan, {"image": b"a", "other": b"a"}))
 
 
 def test_field_that_its_class_computes_again_or_leaves_unset_is_sent():
