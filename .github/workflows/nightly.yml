@@ -53,8 +53,8 @@ jobs:
         run: sudo env "PATH=$PATH" kind create cluster --name test
       # Network namespaces and mounts need root. The runner has Miniconda in the folder $CONDA.
       - run: |
-          sudo env "PATH=$PATH" "MAMBA=$CONDA/bin/conda" CONTEXT=kind-test "LOAD=kind load docker-image --name test" \
-            make test-nightly "PART=$PART"
+          sudo env "PATH=$PATH" "JAVA_HOME=$JAVA_HOME" "MAMBA=$CONDA/bin/conda" CONTEXT=kind-test \
+            "LOAD=kind load docker-image --name test" make test-nightly "PART=$PART"
         env:
           PART: ${{ matrix.part }}
 

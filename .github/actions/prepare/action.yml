@@ -10,6 +10,19 @@ runs:
         cache: pip
         cache-dependency-path: release/requirements/*.txt
 
+    # The clients in other languages need later versions than the runner's defaults.
+    - uses: actions/setup-java@v6
+      with:
+        distribution: temurin
+        java-version: "25"
+    - uses: actions/setup-go@v7
+      with:
+        go-version: "1.27"
+        cache: false
+    - uses: actions/setup-node@v7
+      with:
+        node-version: "26"
+
     # The tests run as root, but pip uses its cache only for the user who owns it.
     - name: Install the locked packages
       shell: bash
