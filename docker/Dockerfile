@@ -34,6 +34,10 @@ FROM ${MUFAKAT_BASE_IMAGE}
 RUN useradd --system --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin mufakat \
     && install --directory --owner mufakat --group mufakat --mode 0700 /var/lib/mufakat /var/lib/mufakat-shared
 
+# python:3.14-slim has no bytecode, and the user cannot write any. Each command would compile the standard library.
+RUN python3 -m compileall -q -x '/(site-packages|dist-packages|test|idlelib|tkinter|turtledemo)/' \
+    "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
+
 COPY --from=build /opt/mufakat /opt/mufakat
 
 USER mufakat
