@@ -8,14 +8,8 @@ packages of an application.
 import sys
 from importlib.machinery import ModuleSpec, PathFinder
 
-#: The folder of each package in the clone. `services.world` is listed in case an application has its own `services`.
-FOLDERS = {
-    "mufakat_server": "",
-    "services": "",
-    "services.world": "/services",
-    "mufakat": "/clients/python",
-    "mufakat_cli": "/clients/python",
-}
+#: The folder of each package in the clone.
+FOLDERS = {"mufakat_server": "", "mufakat": "/clients/python", "mufakat_cli": "/clients/python"}
 
 
 class CloneFinder:
@@ -27,5 +21,5 @@ class CloneFinder:
 
 
 def install(root: str) -> None:
-    """Adds the finder after the others, so that an application's own `services` wins."""
+    """Adds the finder after the others, so that a package on Python's path wins."""
     sys.meta_path.append(CloneFinder(root))

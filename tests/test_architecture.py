@@ -25,7 +25,7 @@ SERVICES = ("lock", "queue", "cache")
 
 #: The layers from top to bottom. A package imports only packages of the lines below its own.
 LAYERS = (
-    ("services.cli", "services.world"),
+    ("services.cli",),
     ("services.tools", "services.simulation"),
     ("services.app",),
     ("services.server",),

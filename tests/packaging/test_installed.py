@@ -75,11 +75,6 @@ def test_a_simulated_one_skips_a_day():
 
     with mufakat.testing.simulated_cluster() as nodes:
         assert "hello" == nodes.run(story(nodes.addresses))
-
-
-def test_the_earlier_name_of_the_simulated_world():
-    # This application has `services` itself, and so uses the name as it is installed.
-    from mufakat_server.services.world.world import mufakat_world
 """
 
 #: Imports the modules that its arguments name, and prints the names of all loaded modules of the server.
@@ -133,11 +128,11 @@ def test_a_clone_without_symbolic_links_builds_the_same_wheel(clone, wheels, tmp
 def test_the_wheel_of_the_server_puts_no_package_in_front_of_an_applications_own(wheels):
     with ZipFile(wheels[0]) as wheel:
         outside = [name for name in wheel.namelist() if not re.match(rf"{PACKAGE}(/|-.*\.dist-info/)", name)]
-        public = [name for name in wheel.namelist() if name.startswith(f"{PACKAGE}/shared/services/")]
+        public = {name.split("/")[2] for name in wheel.namelist() if name.startswith(f"{PACKAGE}/shared/")}
 
         assert [f"{PACKAGE}.pth"] == outside
         assert b"mufakat_server/shared\n" == wheel.read(outside[0])
-        assert [f"{PACKAGE}/shared/services/world/world.py"] == public
+        assert {"mufakat", "mufakat_cli"} == public
 
 
 def test_data_secrets_and_leftovers_of_a_used_clone_get_into_no_package(clone, built, tmp_path):
@@ -199,7 +194,7 @@ def library(wheels: list[Path], tmp_path_factory: pytest.TempPathFactory) -> Pat
 
 @pytest.fixture(scope="module")
 def both(wheels: list[Path], tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return install(tmp_path_factory.mktemp("both"), wheels[1], f"{wheels[0]}[certs,world]", "pytest")
+    return install(tmp_path_factory.mktemp("both"), wheels[1], f"{wheels[0]}[certs]", "pytest")
 
 
 @pytest.fixture(scope="module")
@@ -244,18 +239,13 @@ def test_an_editable_installation_of_a_clone_has_the_command(clone, tmp_path):
 
 @pytest.mark.nightly
 def test_an_editable_installation_exposes_only_the_public_packages(clone, tmp_path):
-    """Without `__init__.py`, the application's `services` would lose against any `services` on Python's path.
-    The path is not ASCII, so the `.pth` file must not depend on the locale."""
+    """The path is not ASCII, so the `.pth` file must not depend on the locale."""
     clone = shutil.copytree(clone, tmp_path / "José", symlinks=True)
     python = install(tmp_path / "venv", "--editable", clone, "--editable", clone / LIBRARY.folder) / "bin" / "python"
     names = ("mufakat", "mufakat_cli", PACKAGE, "services", "common", "raft", "release", "tests", "examples", "docs")
     program = f"from importlib.util import find_spec; print(*filter(find_spec, {names}))"
-    (tmp_path / "application" / "services").mkdir(parents=True)
-    (tmp_path / "application" / "services" / "billing.py").touch()
 
-    assert [*names[:4]] == run(python, "-c", program, cwd=tmp_path).split()
-    run(python, "-c", "from services.world.world import mufakat_world", cwd=tmp_path)
-    run(python, "-c", "import services.billing, services.world.world", cwd=tmp_path / "application")
+    assert [*names[:3]] == run(python, "-c", program, cwd=tmp_path).split()
     run("env", "LC_ALL=C", python, "-c", "import mufakat, mufakat_server", cwd=tmp_path)
 
 
@@ -357,4 +347,4 @@ def test_the_installed_command_writes_a_backup_and_restores_it(both, cluster, tm
 def test_an_application_can_use_the_installed_test_clusters(both, tmp_path):
     (make_application(tmp_path) / "test_application.py").write_text(TEST)
 
-    assert "3 passed" in run(both / "bin" / "pytest", "-q", "--rootdir", tmp_path, tmp_path, cwd=tmp_path, **HERE)
+    assert "2 passed" in run(both / "bin" / "pytest", "-q", "--rootdir", tmp_path, tmp_path, cwd=tmp_path, **HERE)

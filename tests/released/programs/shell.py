@@ -18,7 +18,7 @@ from typing import Any
 from tests.released.programs.told import Told, kinds_of
 
 #: Run the module instead of the installed script, so that an uninstalled checkout of a release works.
-MUFAKAT = (sys.executable, "-m", "services.cli")
+MUFAKAT = (sys.executable, "-m", "mufakat_server.services.cli")
 #: A function that runs `mufakat`: `(arguments, environment, directory, stdin) -> (exit code, stdout)`.
 Run = Callable[[Sequence[str], Mapping[str, str], Path, str], tuple[int, str]]
 

@@ -9,7 +9,6 @@ from structlog.testing import capture_logs
 
 from mufakat_server.common.settings.config import SettingsError
 from mufakat_server.services.simulation.world import World, WorldFailed, mufakat_world
-from mufakat_server.services.world import world as earlier
 from tests.simulation.fixtures.http_requests import acquire, ask
 
 
@@ -21,10 +20,6 @@ def status(world: World, path: str) -> int:
             return response.status
 
     return world.run(get())
-
-
-def test_old_import_path_still_works() -> None:
-    assert (earlier.mufakat_world, earlier.World, earlier.WorldFailed) == (mufakat_world, World, WorldFailed)
 
 
 @pytest.mark.long

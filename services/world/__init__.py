@@ -1,1 +1,0 @@
-"""The former location of `services.simulation`, kept for compatibility."""
