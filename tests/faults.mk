@@ -28,7 +28,7 @@ sim-health: $(DEV)  ## compare simulated runs with and without the verdicts of s
 sim-scaling: $(DEV)  ## count what ten times as many queues, consumers, locks or watches cost: ONLY=text SIZE=n
 	@$(BIN)/python -m tests.simulation.scaling $(if $(ONLY),--only "$(ONLY)") $(if $(SIZE),--size $(SIZE))
 
-sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core, and check that a seed catches each
+sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core, and check that a seed or a directed test catches each
 	@$(BIN)/python -m tests.simulation --selftest
 
 fuzz-stream: $(DEV)  ## send random frames to a node's stream: FRAMES=n SEED=n

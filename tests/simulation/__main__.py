@@ -2,10 +2,13 @@
 
 import argparse
 import os
+import subprocess
 import sys
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
+from tests.planting import directed_tests
 from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
 from tests.simulation.harness.campaign import Outcome, report_campaign
@@ -43,7 +46,11 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--shrink", action="store_true", help="find the fewest faults and clients with which the seed fails")
     add("--without-faults", type=_numbers, default=frozenset(), help="skip these faults, as in 1,4,5")
     add("--without-clients", type=_numbers, default=frozenset(), help="skip these clients")
-    add("--selftest", action="store_true", help="plant each bug and check that a seed catches it")
+    add(
+        "--selftest",
+        action="store_true",
+        help="plant each bug and check that a seed or a directed test catches it",
+    )
     add("--bug", action="append", choices=load_bugs(), metavar="NAME", help="with --selftest: only this bug")
     add("--group", choices=(*SERVICES, *MODES), help="run whole nodes with only this service, or in this mode")
     arguments = parser.parse_args(words)
@@ -122,7 +129,21 @@ def _selftest(arguments: argparse.Namespace) -> int:
         sys.exit("These bugs exist only in the core mode.")
     first = FIRST_SEED if arguments.seed is None else arguments.seed
     seeds = range(first, first + (arguments.seeds or SEEDS_MAX))
-    return run_selftest(bugs, seeds, arguments.workers, uses_stored=arguments.seed is None and not arguments.group)
+    if arguments.seed is not None or arguments.group:
+        return run_selftest(bugs, seeds, arguments.workers, uses_stored=False)
+    tests = directed_tests()
+    directed = {bug.name: tests[bug.name] for bug in bugs if bug.name in tests}
+    seeded = [bug for bug in bugs if bug.name not in tests]
+    is_missed = bool(directed and _run_directed(directed))
+    return int(bool(seeded and run_selftest(seeded, seeds, arguments.workers, uses_stored=True)) or is_missed)
+
+
+def _run_directed(modules: dict[str, Path]) -> int:
+    """Runs the directed tests without a bug, and with each of the named bugs. `xfailed` counts the caught ones."""
+    print(f"{len(modules)} planted bugs have directed tests.", flush=True)
+    cases = " or ".join(["not planted_", *(f"planted_{name}" for name in modules)])
+    command = [sys.executable, "-m", "pytest", "-m", "catches", "-k", cases, *sorted(set(modules.values()))]
+    return subprocess.call(command)
 
 
 def _print_failure(outcome: Outcome) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.planting import directed_tests
 from tests.simulation.__main__ import parse_arguments
 from tests.simulation.core.plan import Plan as CorePlan
 from tests.simulation.harness import selftest
@@ -130,9 +131,9 @@ def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
     assert arguments.split()[0] in capsys.readouterr().err.splitlines()[-1]
 
 
-def test_every_planted_bug_matches_the_source_and_has_a_seed():
+def test_every_planted_bug_matches_the_source_and_has_a_seed_or_a_directed_test():
     """`python -m tests.simulation --selftest --bug NAME` stores the seed of a new bug."""
-    assert stored_seeds().keys() == load_bugs().keys()
+    assert sorted([*stored_seeds(), *directed_tests()]) == sorted(load_bugs())
     for bug in load_bugs().values():
         with planted(bug):
             pass
