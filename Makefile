@@ -46,7 +46,7 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup
 # Every warning is an error. Sphinx does not repeat the warnings of cached pages, so the cache is not used.
 SITE := $(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees
 
-RELEASE = $(BIN)/python -m release --tests "$(or $(TESTS),run)" --parts "$(PART)" "$(VERSION)"
+RELEASE = $(BIN)/python -m release $(if $(filter rehearsal,$@),--rehearse) "$(VERSION)"
 
 # Nodes report Redis 7.4. Debian 12 and Ubuntu 24.04 have 7.0, so the comparison uses the build of conda-forge.
 REDIS_7_4 := $(CURDIR)/build/redis-7.4
@@ -57,9 +57,10 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help
 .PHONY: up down status logs kill-leader start scale dev
-.PHONY: test test-long test-nightly test-all test-deployment test-kubernetes test-docker test-redis lint docs demo screenshots
+.PHONY: test test-long test-nightly test-affected test-all coverage
+.PHONY: test-deployment test-kubernetes test-docker test-redis lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
-.PHONY: base-image release lock clean
+.PHONY: base-image release rehearsal lock clean
 
 include tests/faults.mk bench/benchmarks.mk
 
@@ -165,6 +166,12 @@ test-long: $(DEV)  ## run the slower tests that .ci/run adds to the main tests
 test-nightly: $(DEV)  ## run what is too slow for .ci/run, or only some parts: PART="docker bugs"
 	@$(BIN)/python -m tests.nightly $(PART)
 
+test-affected: $(DEV)  ## run the nightly parts that some commits affect: COMMITS=origin/main..HEAD; LIST=1 only names them
+	@$(BIN)/python -m tests.nightly --affected-by "$(or $(COMMITS),origin/main..HEAD)" $(if $(filter 1,$(LIST)),--list)
+
+coverage: $(DEV)  ## run test and test-long, and report the product's branch coverage in all their processes
+	@$(BIN)/python -m tests.branches $(MAKE) --no-print-directory --jobs 1 test test-long
+
 test-all:  ## run test, test-long and test-nightly
 	@$(MAKE) --no-print-directory --jobs 1 test test-long test-nightly
 
@@ -198,7 +205,11 @@ base-image: $(WHEELS)  ## prepare a base image and wheels for builds where Docke
 	@docker/base-image.sh
 
 # The first call rejects a wrong request before an engine is started.
-release: $(DEV)  ## build, test and tag a release in dist/: VERSION=1.2.3; TESTS=skip rehearses it; PART=suites runs only those
+release: $(DEV)  ## build, test and tag a release in dist/: VERSION=1.2.3
+	@$(RELEASE) --check
+	@docker/with-engine.sh $(RELEASE)
+
+rehearsal: $(DEV)  ## run all steps of a release, but make no commit or tag: VERSION=1.2.3
 	@$(RELEASE) --check
 	@docker/with-engine.sh $(RELEASE)
 

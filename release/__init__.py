@@ -6,12 +6,12 @@
     packages        source archives and wheels
     image           the container image
     cluster         starts a cluster from an artifact and checks it, with `client_program`
-    suites          runs the tests, and remembers which have passed
+    checks          the tests that a release must pass
     licences        the list of dependencies
     report          progress, checksums and the summary
     commands        runs other programs, and stops them after an interruption
 
-`passed/` has the results of the suites. Installations use the rest of this folder:
+Installations use the rest of this folder:
 
     requirements/       the lock files
     build_hook          adds the `.pth` file to the server's wheel

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from release.commands import INTERRUPTS, ReleaseError
 from release.repository import plan_release
-from release.steps import release, run_in_advance
+from release.steps import release
 
 ROOT = Path(__file__).parents[1]
 
@@ -22,24 +22,16 @@ def interrupt(*_: object) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m release", description="Builds, tests and tags a release.")
     parser.add_argument("version", help="MAJOR.MINOR.PATCH, higher than the last release")
-    parser.add_argument("--tests", choices=("run", "skip"), default="run", help="`skip` only rehearses the release")
-    parser.add_argument("--parts", default="", help="only run these suites, which the release then skips")
+    parser.add_argument("--rehearse", action="store_true", help="run all steps, but make no commit or tag")
     parser.add_argument("--check", action="store_true", help="only check the version and the repository")
     arguments = parser.parse_args()
-    parts = arguments.parts.split()
-    if parts and arguments.tests == "skip":
-        parser.error("a rehearsal runs no suite, so it takes no PART")
     for number in INTERRUPTS:
         # `nohup` ignores SIGHUP so that a release survives the end of its terminal.
         if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, interrupt)
     try:
-        plan = plan_release(ROOT, arguments.version, is_rehearsal=arguments.tests == "skip")
-        if arguments.check:
-            return 0
-        if parts:
-            run_in_advance(plan, parts)
-        else:
+        plan = plan_release(ROOT, arguments.version, is_rehearsal=arguments.rehearse)
+        if not arguments.check:
             release(plan)
     except (ReleaseError, OSError) as error:
         # If the cleanup after a failure failed too, the first error is the more important one.

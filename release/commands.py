@@ -16,8 +16,6 @@ NOT_INHERITED = (
     "MUFAKAT_", "COMPOSE_", "GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE",
     "PYTEST_", "VIRTUAL_ENV", "MAKEFLAGS", "MAKELEVEL", "MFLAGS",
 )  # fmt: skip
-#: With these variables, a make target runs less than its whole suite. make exports its arguments as variables too.
-SUITE_OPTIONS = ("SECONDS", "CYCLES", "ONLY", "SEED", "SEEDS", "LEAK")
 
 COMMAND_SECONDS_MAX = 1800.0
 #: The time for an interrupted program to clean up. A test suite must stop its clusters.
@@ -72,11 +70,7 @@ def uninterrupted() -> Iterator[None]:
 def _started(
     command: tuple[str | Path, ...], cwd: Path, environ: dict[str, str], output: int | None
 ) -> Iterator[subprocess.Popen[str]]:
-    inherited = {
-        name: text
-        for name, text in os.environ.items()
-        if not name.startswith(NOT_INHERITED) and name not in SUITE_OPTIONS
-    }
+    inherited = {name: text for name, text in os.environ.items() if not name.startswith(NOT_INHERITED)}
     try:
         # The new session keeps Ctrl-C away from programs that clean up, and gives `_stop` a process group.
         process = subprocess.Popen(

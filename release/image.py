@@ -39,7 +39,7 @@ def choose_base(plan: Plan) -> str:
 
 
 def prepare(plan: Plan, source: Path, base: str) -> None:
-    """Provides the base image and the wheels that image builds in the clone `source` need, also those of tests."""
+    """Provides the base image and the wheels for the image of the clone `source`."""
     if not _exists(base):
         run("docker/base-image.sh", base, cwd=source)
     if base == BASE_LOCAL or (plan.root / WHEELS).exists():

@@ -39,21 +39,20 @@ def write_checksums(folder: Path) -> None:
     (folder / CHECKSUMS).write_text("".join(lines), "utf-8")
 
 
-def summary(plan: Plan, commit: str, checked: Mapping[str, str], passed: Mapping[str, str]) -> str:
-    """Returns the final report. `checked` describes each file of the output folder, and `passed` each suite."""
+def summary(plan: Plan, commit: str, checked: Mapping[str, str], passed: Mapping[str, str], seconds: float) -> str:
+    """Returns the final report. `checked` describes each file of the output folder, and `passed` each check."""
     rows = [(name, _size(plan.output / name), what) for name, what in checked.items()]
     if plan.is_rehearsal:
-        result = (
-            f"This was a REHEARSAL of {plan.version}: the test suites did not run, and no commit or tag was made.\n"
-            "Do not publish these files."
-        )
+        result = f"This was a REHEARSAL of {plan.version}: no commit or tag was made. Do not publish these files."
     else:
         result = (
-            f"Test suites:\n\n{table(list(passed.items()))}\n\n"
             f"Released {plan.version}: commit {commit[:9]} on {plan.branch}, tag {plan.tag}.\n"
             'Nothing was uploaded. "Releasing" in .github/CONTRIBUTING.md has the next steps.'
         )
-    return f"\nTested artifacts in {plan.output}:\n\n{table(rows)}\n\n{result}"
+    return (
+        f"\nTested artifacts in {plan.output}:\n\n{table(rows)}\n\nChecks:\n\n{table(list(passed.items()))}\n\n"
+        f"All steps took {seconds / 60:.1f} minutes.\n{result}"
+    )
 
 
 def _size(path: Path) -> str:

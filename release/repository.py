@@ -3,7 +3,6 @@
 Only `deliver` changes the developer's repository.
 """
 
-import os
 import shutil
 import time
 from contextlib import ExitStack
@@ -16,10 +15,10 @@ from release.commands import ReleaseError, run, try_run
 
 #: The settings for the author and the signatures. A clone does not inherit them from its origin.
 COPIED_SETTINGS = ("user.name", "user.email", "user.signingkey", "gpg.format", "commit.gpgsign", "tag.gpgsign")
-#: Nightly tests are skipped without these programs, and their part would still count as passed.
+#: The gate skips some tests unless the host has one program of each of these groups.
 TOOLS = (
-    "chromium", "go", "haproxy", "java", "kubectl", "nginx", "node", "php", "promtool", "pwsh", "redis-server",
-    "ruby", "spin",
+    ("chromium-headless-shell", "chromium"), ("haproxy",), ("helm", "micromamba"), ("kubectl",), ("nginx",),
+    ("prometheus-redis-exporter",), ("promtool",), ("redis-server",),
 )  # fmt: skip
 
 
@@ -29,7 +28,7 @@ class Plan:
 
     root: Path
     version: str
-    #: A rehearsal runs no test suite and leaves no commit or tag.
+    #: A rehearsal has all checks, but leaves no commit or tag.
     is_rehearsal: bool
     #: Empty if HEAD is detached.
     branch: str
@@ -49,16 +48,6 @@ class Plan:
     def output(self) -> Path:
         return self.root / "dist" / self.name
 
-    @property
-    def passed(self) -> Path:
-        """The folder of the suites that have passed. Each is a file, so that several runs can add them at once."""
-        return self.root / "dist" / f"{self.version}-passed"
-
-    @property
-    def failed(self) -> Path:
-        """The folder for the logs of the suites that have failed."""
-        return self.root / "dist" / f"{self.version}-failed"
-
 
 def plan_release(root: Path, version: str, *, is_rehearsal: bool) -> Plan:
     """Checks the version and the repository. Raises ReleaseError if they do not allow a release."""
@@ -75,11 +64,8 @@ def plan_release(root: Path, version: str, *, is_rehearsal: bool) -> Plan:
         raise ReleaseError("HEAD is detached. Switch to the branch that should get the release commit.")
     if not is_rehearsal and plan.output.exists():
         raise ReleaseError(f"{plan.output} already exists. Move or delete it first.")
-    # The nightly tests need this program only after an hour.
-    if not is_rehearsal and not shutil.which(os.environ.get("MAMBA", "micromamba")):
-        raise ReleaseError("The comparison with Redis needs micromamba. Install it, or set MAMBA=conda.")
-    if not is_rehearsal and (missing := [name for name in TOOLS if not shutil.which(name)]):
-        raise ReleaseError(f"The nightly tests need these programs: {', '.join(missing)}. Install them first.")
+    if missing := [" or ".join(names) for names in TOOLS if not any(map(shutil.which, names))]:
+        raise ReleaseError(f"The tests need these programs: {', '.join(missing)}. Install them first.")
     return plan
 
 

@@ -1,21 +1,20 @@
-"""Runs the steps of a release in a temporary folder. The test suites come last, because they take longest."""
+"""Runs the steps of a release in a temporary folder. The tests come last, because they take longest."""
 
 import secrets
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from release import image, packages
+from release.checks import run_checks
 from release.cluster import check_client, check_nodes, running_cluster
 from release.commands import uninterrupted
 from release.licences import dependency_list
-from release.report import CHECKSUMS, step, summary, table, write_checksums
+from release.report import CHECKSUMS, step, summary, write_checksums
 from release.repository import Plan, commit_release, deliver
-from release.suites import run_suites
 
-DEPENDENCIES, TESTS = "DEPENDENCIES.txt", "TESTS.txt"
+DEPENDENCIES = "DEPENDENCIES.txt"
 
 CLUSTER_CHECKS = "3 nodes: version, /openapi.json, web page, lock, queue, cache"
 CLIENT_CHECKS = "version; lock, queue and cache calls"
@@ -23,40 +22,21 @@ CLIENT_CHECKS = "version; lock, queue and cache calls"
 
 def release(plan: Plan) -> None:
     """Makes the release and prints its summary. Raises ReleaseError if a step fails."""
-    base = image.choose_base(plan)
-    with _candidate(plan, base) as (source, commit):
-        artifacts = source.parent / "artifacts"
+    began, base = time.monotonic(), image.choose_base(plan)
+    with TemporaryDirectory(prefix="mufakat-release-") as folder:
+        source, artifacts = Path(folder) / "mufakat", Path(folder) / "artifacts"
+        with step(f"Committing version {plan.version} in a temporary clone"):
+            commit = commit_release(plan, source)
+        with step(f"Preparing the image build on {base}"):
+            image.prepare(plan, source, base)
         artifacts.mkdir()
         checked = make_artifacts(plan, source, base, artifacts)
-        passed = {} if plan.is_rehearsal else run_suites(plan, source, base)
-        if passed:
-            (artifacts / TESTS).write_text(f"{table(list(passed.items()))}\n", "utf-8")
-            checked[TESTS] = "when each suite has passed"
+        passed = run_checks(source)
         write_checksums(artifacts)
         checked[CHECKSUMS] = f"verify with `sha256sum -c {CHECKSUMS}`"
         with uninterrupted():
             deliver(plan, source, artifacts)
-            print(summary(plan, commit, checked, passed), flush=True)
-
-
-def run_in_advance(plan: Plan, names: Sequence[str]) -> None:
-    """Runs some suites of the release, which then skips them. Raises ReleaseError if one fails."""
-    base = image.choose_base(plan)
-    with _candidate(plan, base) as (source, _):
-        passed = run_suites(plan, source, base, names)
-    print(f"\n{table(list(passed.items()))}\n\nNo release was made. Without PART, the command runs the other suites.")
-
-
-@contextmanager
-def _candidate(plan: Plan, base: str) -> Iterator[tuple[Path, str]]:
-    """Yields a temporary clone with the release commit, and that commit. The clone's parent folder is free to use."""
-    with TemporaryDirectory(prefix="mufakat-release-") as folder:
-        source = Path(folder) / "mufakat"
-        with step(f"Committing version {plan.version} in a temporary clone"):
-            commit = commit_release(plan, source)
-        with step(f"Preparing image builds on {base}"):
-            image.prepare(plan, source, base)
-        yield source, commit
+            print(summary(plan, commit, checked, passed, time.monotonic() - began), flush=True)
 
 
 def make_artifacts(plan: Plan, source: Path, base: str, artifacts: Path) -> dict[str, str]:

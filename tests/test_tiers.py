@@ -1,5 +1,6 @@
-"""Tests that each test runs in exactly one tier, and that the nightly runner reports a failed part."""
+"""Tests that each test runs in exactly one tier, and that the nightly runner chooses and reports its parts."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -7,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from release.numbering import VERSION_FILE
 from tests import durations, nightly, selection
+from tests.nightly import ROOT, Part
+from tests.packaging.clones import make_clone
 
 MODULES = {
     "test_mixed.py": (
@@ -84,7 +88,8 @@ def test_durations_are_added_up_by_folder_and_by_test(tmp_path):
 
 
 def test_a_failed_nightly_part_fails_the_run_but_does_not_stop_it(monkeypatch, capsys):
-    monkeypatch.setattr(nightly, "PARTS", {"first": [("false",), ("true",)], "second": [("true",)]})
+    parts = {"first": Part([("false",), ("true",)], ""), "second": Part([("true",)], "")}
+    monkeypatch.setattr(nightly, "PARTS", parts)
 
     assert (nightly.main([]), nightly.main(["second"])) == (1, 0)
 
@@ -98,3 +103,31 @@ def test_a_mistyped_nightly_part_runs_nothing(capsys):
 
     printed = capsys.readouterr()
     assert printed.out == "" and "there is no part `dokcer`" in printed.err
+
+
+def test_the_nightly_parts_name_existing_paths_and_the_whole_product():
+    named = {path for part in nightly.PARTS.values() for path in part.exercises.split()}
+    product = [path for name in ("raft", "common", "services", "clients") for path in (ROOT / name).rglob("[!_]*.py")]
+    paths = [path.relative_to(ROOT) for path in product]
+
+    assert [path for path in named if not (ROOT / path).exists()] == []
+    assert [path for path in paths if named.isdisjoint(map(str, (path, *path.parents)))] == []
+
+
+def test_a_range_of_commits_selects_the_parts_whose_folders_it_changed(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(nightly, "ROOT", make_clone(tmp_path, VERSION_FILE, "tests/lease_model/__init__.py"))
+    script = """
+        git switch -c other; mkdir raft; touch raft/new.py; git add .; git commit -m "Only on another branch"
+        git switch -; mkdir -p docker services/protocols/web; touch docker/README.md; git add .; git commit -m Page
+        git mv tests/lease_model/__init__.py services/protocols/web; git commit -m Move
+    """
+    subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True, capture_output=True)
+
+    for commits in ("HEAD~2..HEAD~1", "other..HEAD"):
+        assert nightly.main(["--affected-by", commits, "--list"]) == 0
+    with pytest.raises(SystemExit, match="2"):
+        nightly.main(["--affected-by", "mian..HEAD"])
+
+    printed = capsys.readouterr()
+    assert [*map(json.loads, printed.out.splitlines())] == [[], ["browser", "leases", "memory"]]
+    assert "`mian..HEAD` is no range of commits" in printed.err

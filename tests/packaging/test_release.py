@@ -2,7 +2,6 @@
 checks."""
 
 import re
-import signal
 import time
 from pathlib import Path
 
@@ -10,12 +9,10 @@ import pytest
 from packaging.version import Version
 
 from mufakat_cli.version import RELEASE
-from release import image, licences, repository, steps, suites
+from release import checks, image, licences, repository, steps
 from release.commands import ReleaseError, run
 from release.numbering import CHART, PAGES, UPGRADING, VERSION_FILE
 from release.repository import plan_release
-from release.suites import GATE, NOT_SHIPPED, Suite, suites_of
-from tests import nightly
 from tests.packaging.clones import ROOT, commit, make_clone, version_of
 
 pytestmark = pytest.mark.long
@@ -23,11 +20,9 @@ pytestmark = pytest.mark.long
 ENTRIES = "\n### Fixed\n\n- A bug.\n\n## `a6f0564`\n\n- An old entry.\n"
 
 
-def use_suites(monkeypatch: pytest.MonkeyPatch, script: str) -> None:
-    """Replaces the suites with two nightly parts and the gate. `script` runs for each, with its name in `$0`."""
-    ignored = {"one": NOT_SHIPPED, "two": NOT_SHIPPED, "gate": ()}
-    fakes = [Suite(name, ("sh", "-c", script, name), paths) for name, paths in ignored.items()]
-    monkeypatch.setattr(suites, "suites_of", lambda source: fakes)
+def use_checks(monkeypatch: pytest.MonkeyPatch, script: str) -> None:
+    """Replaces the checks with two others. `script` runs for each, with its name in `$0`."""
+    monkeypatch.setattr(checks, "CHECKS", {name: ("sh", "-c", script, name) for name in ("one", "two")})
 
 
 @pytest.fixture
@@ -39,11 +34,10 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         return {"package": "checked"}
 
     monkeypatch.setattr(steps, "make_artifacts", make_artifacts)
-    use_suites(monkeypatch, "true")
+    use_checks(monkeypatch, "true")
     monkeypatch.setattr(image, "choose_base", lambda plan: "base")
-    monkeypatch.setattr(image, "prepare", lambda plan, source, base: (source.parent / "prepared").touch())
-    monkeypatch.setenv("MAMBA", "true")
-    monkeypatch.setattr(repository, "TOOLS", ("git",))
+    monkeypatch.setattr(image, "prepare", lambda plan, source, base: None)
+    monkeypatch.setattr(repository, "TOOLS", ())
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
     (tmp_path / UPGRADING).parent.mkdir(parents=True)
     (tmp_path / UPGRADING).write_text("| unreleased | 3 | 14 |\n")
@@ -77,28 +71,18 @@ def test_a_wrong_request_is_refused(clone, version, before, reason):
         plan_release(clone, version, is_rehearsal=False)
 
 
-def test_the_arguments_of_make_release_do_not_shorten_a_suite(monkeypatch):
-    for name in ("SECONDS", "CYCLES", "ONLY", "SEED", "LEAK"):
-        monkeypatch.setenv(name, "1")
-
-    commands = run("make", "--dry-run", "soak", "sim-soak", "check-history", cwd=ROOT)
-
-    assert ["soak", "soak.simulated", "history"] == re.findall(r"-m tests\.chaos\.([\w.]+)[\s\\]*$", commands, re.M)
-
-
-def test_only_a_real_release_needs_micromamba(clone, monkeypatch):
-    monkeypatch.setenv("MAMBA", "missing-mamba")
-
-    assert plan_release(clone, "91.0.0", is_rehearsal=True).is_rehearsal
-    with pytest.raises(ReleaseError, match="needs micromamba"):
-        plan_release(clone, "91.0.0", is_rehearsal=False)
-
-
 def test_a_release_needs_the_programs_without_which_tests_are_skipped(clone, monkeypatch):
-    monkeypatch.setattr(repository, "TOOLS", ("git", "missing-browser"))
+    monkeypatch.setattr(repository, "TOOLS", (("missing", "git"), ("missing", "absent")))
 
-    with pytest.raises(ReleaseError, match="need these programs: missing-browser"):
-        plan_release(clone, "91.0.0", is_rehearsal=False)
+    with pytest.raises(ReleaseError, match=r"need these programs: missing or absent\."):
+        plan_release(clone, "91.0.0", is_rehearsal=True)
+
+
+@pytest.mark.parametrize("target", ["release", "rehearsal"])
+def test_only_the_target_rehearsal_rehearses(target):
+    commands = run("make", "--dry-run", target, "VERSION=91.0.0", cwd=ROOT)
+
+    assert commands.count("--rehearse") == 2 * (target == "rehearsal")
 
 
 def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
@@ -113,17 +97,8 @@ def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
         assert "90.10.0" in (text := (clone / page).read_text())
         assert not re.search(rf"(?<![\d.]){re.escape(RELEASE)}", text)
     assert "\nversion: 90.10.0\n" in (clone / CHART).read_text()
-    assert "TESTS.txt: OK\npackage: OK" == run("sha256sum", "-c", "SHA256SUMS", cwd=clone / "dist/90.10.0")
+    assert "package: OK" == run("sha256sum", "-c", "SHA256SUMS", cwd=clone / "dist/90.10.0")
     assert Version("90.10.0") < Version(commit(clone, int(time.time()) + 60)) < Version("90.10.1")
-
-
-def test_the_logs_of_a_failed_suite_outlast_the_temporary_clone(clone, monkeypatch):
-    use_suites(monkeypatch, 'mkdir -p build/$0/run; echo "$0 ran" > build/$0/run/node1.log; [ "$0" != two ]')
-
-    with pytest.raises(ReleaseError, match=r"suites failed: two\."):
-        steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
-
-    assert "two ran\n" == (clone / "dist/91.0.0-failed/two/run/node1.log").read_text()
 
 
 def test_a_shallow_clone_without_tags_reports_the_new_version(clone, tmp_path_factory):
@@ -135,86 +110,15 @@ def test_a_shallow_clone_without_tags_reports_the_new_version(clone, tmp_path_fa
     assert ("", "91.0.0") == (run("git", "tag", cwd=copy), version_of(copy))
 
 
-@pytest.mark.parametrize(
-    ("change", "version", "repeated"),
-    [
-        ("", "91.0.0", "two"),
-        ("mkdir tests; touch tests/test_new.py; echo B >> README.md", "91.0.0", "two gate"),
-        ("touch clients/python/new.py", "91.0.0", "one two gate"),
-        ("mkdir tests; touch tests/nightly.py", "91.0.0", "one two gate"),
-        ("", "92.0.0", "one two gate"),
-    ],
-)
-def test_a_release_resumes_with_the_suites_that_have_not_passed_on_this_code(
-    clone, monkeypatch, tmp_path_factory, capsys, change, version, repeated
-):
-    ran = tmp_path_factory.mktemp("suites") / "ran"
-    use_suites(monkeypatch, '[ "$0" != two ]')
-    with pytest.raises(ReleaseError, match=r"suites failed: two\."):
-        steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
-    run("sh", "-ec", f"{change or 'true'}; git add .; git commit --allow-empty -m B", cwd=clone)
-    use_suites(monkeypatch, f'echo "$0" >> {ran}')
-
-    steps.release(plan_release(clone, version, is_rehearsal=False))
-
-    assert repeated.split() == ran.read_text().split()
-    for report in (capsys.readouterr().out, (clone / "dist" / version / "TESTS.txt").read_text()):
-        assert ["one", "two", "gate"] == re.findall(r"^  (\w+) +passed in", report, re.MULTILINE)
-
-
-def test_another_clone_resumes_with_the_copied_results(clone, monkeypatch, tmp_path_factory):
-    steps.run_in_advance(plan_release(clone, "91.0.0", is_rehearsal=False), ["one", "gate"])
-    other = tmp_path_factory.mktemp("other")
-    run("sh", "-ec", f"git clone . {other}; cp .git/config {other}/.git; cp -r dist {other}", cwd=clone)
-    use_suites(monkeypatch, '[ "$0" = two ]')
-
-    steps.release(plan_release(other, "91.0.0", is_rehearsal=False))
-
-    assert "91.0.0" == version_of(other)
-
-
-def test_an_interrupted_release_keeps_the_finished_suites(clone, monkeypatch):
-    use_suites(monkeypatch, '[ "$0" = one ] || { kill -INT $PPID; exec sleep 60; }')
-    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        with pytest.raises(KeyboardInterrupt):
-            steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
-    finally:
-        signal.signal(signal.SIGINT, handler)
-    use_suites(monkeypatch, '[ "$0" != one ]')
-
-    steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
-
-    assert "91.0.0" == version_of(clone)
-
-
-def test_parts_that_ran_in_advance_make_no_release_and_are_not_repeated(clone, monkeypatch, tmp_path_factory):
-    ran = tmp_path_factory.mktemp("suites") / "ran"
-    use_suites(monkeypatch, f'[ -e ../prepared ] && echo "$0" >> {ran}')
-    plan, before = plan_release(clone, "91.0.0", is_rehearsal=False), state_of(clone)
-
-    with pytest.raises(ReleaseError, match=r"no part `tow`\. Choose from one, two, gate"):
-        steps.run_in_advance(plan, ["one", "tow"])
-    steps.run_in_advance(plan, ["two"])
-    assert (["two"], before) == (ran.read_text().split(), state_of(clone))
-
-    steps.release(plan)
-    assert ["two", "one", "gate"] == ran.read_text().split()
-
-
-def test_a_release_runs_every_nightly_part_the_whole_soak_and_the_gate():
-    commands = {suite.name: suite.command for suite in suites_of(ROOT)}
-
-    assert ([*nightly.PARTS, "soak", GATE], ("make", "soak")) == ([*commands], commands["soak"])
-
-
-def test_a_rehearsal_runs_no_suite_and_leaves_only_its_folder(clone, monkeypatch, capsys):
-    use_suites(monkeypatch, "false")
+def test_a_rehearsal_runs_all_checks_and_leaves_only_its_folder(clone, monkeypatch, tmp_path_factory, capsys):
+    ran = tmp_path_factory.mktemp("checks") / "ran"
+    use_checks(monkeypatch, f'echo "$0 $(git describe)" >> {ran}')
     before = state_of(clone)
 
     for _ in range(2):
         steps.release(plan_release(clone, "91.0.0", is_rehearsal=True))
 
+    assert ["one v91.0.0", "two v91.0.0"] * 2 == ran.read_text().splitlines()
     assert before == state_of(clone)
     assert ["91.0.0-rehearsal"] == [path.name for path in (clone / "dist").iterdir()]
     assert "REHEARSAL" in capsys.readouterr().out
@@ -222,8 +126,8 @@ def test_a_rehearsal_runs_no_suite_and_leaves_only_its_folder(clone, monkeypatch
 
 @pytest.mark.parametrize("meanwhile", ["", "git commit --allow-empty -m B", "git tag v91.0.0", "echo B >> README.md"])
 def test_a_failed_release_leaves_the_repository_as_the_developer_left_it(clone, monkeypatch, meanwhile):
-    """Either a suite fails, or the developer's work in the meantime conflicts with the release commit."""
-    use_suites(monkeypatch, "true" if meanwhile else "false")
+    """Either a check fails, or the developer's work in the meantime conflicts with the release commit."""
+    use_checks(monkeypatch, "true" if meanwhile else "false")
     plan = plan_release(clone, "91.0.0", is_rehearsal=False)
     run("sh", "-ec", meanwhile, cwd=clone)
     before = state_of(clone)
@@ -231,7 +135,7 @@ def test_a_failed_release_leaves_the_repository_as_the_developer_left_it(clone, 
     with pytest.raises(ReleaseError):
         steps.release(plan)
 
-    assert (before, []) == (state_of(clone), [path for path in clone.glob("dist/*") if path != plan.passed])
+    assert (before, []) == (state_of(clone), list(clone.glob("dist/*")))
 
 
 @pytest.mark.parametrize("field", ["License-Expression: MIT AND GPL-3.0-only", "License: Ask us", "Summary: None"])
