@@ -139,10 +139,10 @@ def _selftest(arguments: argparse.Namespace) -> int:
 
 
 def _run_directed(modules: dict[str, Path]) -> int:
-    """Runs the directed tests without a bug, and with each of the named bugs. `xfailed` counts the caught ones."""
+    """Runs the directed tests without a bug, and with each of the named bugs."""
     print(f"{len(modules)} planted bugs have directed tests.", flush=True)
-    cases = " or ".join(["not planted_", *(f"planted_{name}" for name in modules)])
-    command = [sys.executable, "-m", "pytest", "-m", "catches", "-k", cases, *sorted(set(modules.values()))]
+    bugs = [f"--bug={name}" for name in modules]
+    command = [sys.executable, "-m", "pytest", "-m", "catches", *bugs, *sorted(set(modules.values()))]
     return subprocess.call(command)
 
 
