@@ -71,6 +71,7 @@ async def by_taskiq(cluster, mk, note):
 
 @pytest.mark.long
 @pytest.mark.parametrize("consume", [by_async_worker, by_thread, by_failing_thread, by_taskiq])
+@pytest.mark.catches("stopped_job_keeps_its_place")
 @simulated
 async def test_next_job_starts_when_the_cancelled_one_has_ended(cluster, mk, consume):
     queue, times = mk.queue("q"), {}

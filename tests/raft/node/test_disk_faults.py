@@ -36,6 +36,7 @@ async def caught_up(group: Group) -> list[bytes]:
     return nodes[0].machine.commands
 
 
+@pytest.mark.catches("full_disk_is_never_forgotten")
 async def test_node_with_a_full_disk_rejects_writes_and_resumes_without_loss(group, leader):
     """503 `storage_failed` means that the write was not done, so the client can try another node at once."""
     written = [b"%d" % number for number in range(20)]
@@ -53,7 +54,7 @@ async def test_node_with_a_full_disk_rejects_writes_and_resumes_without_loss(gro
     assert "disk is full" in leader.status().not_ready_reason
 
     group.files[leader.id].full = False
-    await eventually(lambda: not leader.condition.is_disk_full)
+    await eventually(lambda: not leader._is_write_blocked)
     commands = await caught_up(group)
     await leader.propose(b"served again")
 

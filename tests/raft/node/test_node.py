@@ -7,7 +7,7 @@ import pytest
 from mufakat_server.raft.core.messages import RequestVoteReply
 from mufakat_server.raft.core.types import EntryKind, Role
 from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown, Overloaded, Stopping
-from mufakat_server.raft.node.node import RaftNode
+from mufakat_server.raft.node.node import DRAIN_SECONDS_MAX, RaftNode
 from mufakat_server.raft.snapshots.interval import BYTES_PER_WORK
 from mufakat_server.raft.state_machine import ApplyContext
 from tests.helpers import eventually
@@ -68,6 +68,28 @@ async def test_a_stopping_leader_hands_over_first(group, leader):
         await leader.propose(b"y")
     await group.crash(leader.id)
     assert (await group.leader()).core.state.term > 1
+
+
+@pytest.mark.catches("stop_leaves_withdrawals_unsaid")
+async def test_a_stopping_node_commits_the_commands_of_its_hooks(leader, follower):
+    """The services cancel the requests of their clients in this way."""
+    follower.on_stop(lambda: follower.propose(b"cancel", is_cleanup=True))
+
+    await follower.stop(handover_s=0)
+
+    assert leader.machine.commands == [b"cancel"]
+
+
+@pytest.mark.catches("stop_waits_for_what_cannot_be_said")
+async def test_a_node_stops_although_a_hook_never_ends():
+    """Without a leader, a service repeats its cancellations for ever."""
+    async with Group("a") as group:
+        node = await group.leader()
+        node.on_stop(asyncio.Event().wait)
+
+        seconds = await group.seconds_of(asyncio.wait_for(node.stop(handover_s=0), 30 * DRAIN_SECONDS_MAX))
+
+        assert seconds >= 0.9 * DRAIN_SECONDS_MAX
 
 
 async def test_peer_request_by_post_ends_when_it_is_replaced_or_the_node_stops(leader):

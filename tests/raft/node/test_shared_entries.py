@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+import pytest
+
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.messaging.peer_messages import ForwardReply
 from mufakat_server.raft.requests.proposals import SHARING_BYTES_MAX, SHARING_MAX, Proposal
@@ -54,6 +56,7 @@ async def test_shared_entry_is_limited_in_commands_and_bytes():
     assert [len(entry.split(b"+")) for entry in node.entries] == [2, 1, 1, 1, 2]
 
 
+@pytest.mark.catches("neighbours_are_answered_alike")
 async def test_each_command_gets_its_own_result():
     """The result of a cancelled command goes to its callback for undelivered results."""
     node = Sharing()

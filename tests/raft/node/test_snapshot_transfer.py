@@ -59,6 +59,7 @@ async def test_transfer_ends_if_the_replies_show_no_progress(group, lagging):
 
 
 @pytest.mark.long
+@pytest.mark.catches("transfer_of_a_snapshot_ends_untold")
 async def test_follower_with_a_full_disk_reports_it_and_the_leader_backs_off(group, leader, lagging):
     deliver = group.network.deliver_chunk = AsyncMock(wraps=group.network.deliver_chunk)
     returned = group.start(lagging)
@@ -72,7 +73,8 @@ async def test_follower_with_a_full_disk_reports_it_and_the_leader_backs_off(gro
     assert not group.fatal
 
     group.files[lagging].no_new_files = False
-    await eventually(lambda: returned.status().ready and has_all(returned, leader))
+    # This timeout runs on the group's clock, so a failure takes little real time.
+    await asyncio.wait_for(eventually(lambda: returned.status().ready and has_all(returned, leader)), 30)
     assert not group.fatal
 
 

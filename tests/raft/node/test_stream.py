@@ -167,6 +167,7 @@ async def test_all_messages_of_a_turn_are_sent_in_one_frame_on_flush(wire, link)
     assert frames_in(wire.written) == [[("lock", message) for message in messages]]
 
 
+@pytest.mark.catches("probe_overtakes_entries")
 async def test_heartbeats_bypass_a_congested_stream_by_post(wire, link, monkeypatch):
     """A probe about entries in flight must not overtake them. The peer would reject the probe, and the leader would
     resend all those entries."""

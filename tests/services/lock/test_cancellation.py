@@ -16,10 +16,11 @@ from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.lock.local import absent_nodes
+from mufakat_server.services.lock.local.parts import local_locks
 from mufakat_server.services.lock.local.waiting import KEEP_PLACE_MS
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWaits, Release
 from tests.helpers import eventually
-from tests.services.cluster import Replica, SharedLog
+from tests.services.cluster import Cluster, Replica, SharedLog
 from tests.services.lock.driver import in_line
 
 BODY = {"key": "k", "client_id": "b", "wait": 60}
@@ -35,6 +36,12 @@ def cancellations_of(node: Any) -> Cancellations:
     return Cancellations(node, CancelWaits, Background())
 
 
+async def all_waits_end(cluster: Cluster) -> None:
+    """Returns when no request waits at the first node, and the node has no cancellation left to propose."""
+    waits = local_locks(cluster.hosts["node1"]).waits
+    await eventually(lambda: not waits.waiting and not waits.cancelling)
+
+
 def leader_with_waiters_of(*nodes: str) -> Any:
     leader: Any = Replica("node1", SharedLog("lock"))
     leader.leads = True
@@ -46,6 +53,7 @@ def leader_with_waiters_of(*nodes: str) -> Any:
 
 
 class TestDisconnectedClients:
+    @pytest.mark.catches("withdrawal_is_tried_once")
     async def test_many_cancellations_share_an_entry(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         waiting = [
@@ -59,7 +67,8 @@ class TestDisconnectedClients:
         for each in waiting:
             each.cancel()
 
-        await in_line(cluster, 0)
+        await all_waits_end(cluster)
+        assert cluster.machine.status("k")["queue_length"] == 0
         assert cluster.log.index - before <= 3
 
     async def test_all_keys_of_a_request_are_cancelled_in_one_entry(self, cluster, monkeypatch):
@@ -121,6 +130,25 @@ class TestNodesAndQuorums:
 
         assert (await asking)["reason"] == "outcome_unknown"
 
+    @pytest.mark.catches("unknown_outcome_ends_a_wait_without_withdrawal")
+    async def test_wait_that_ends_with_an_unknown_outcome_gets_no_lock_later(self, cluster):
+        """The request joins the wait list, but its result is lost when no time is left for another attempt."""
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+        replica = cluster.replica()
+        propose = replica.propose
+
+        async def lose_late(command, **options):
+            replica.propose = propose
+            await asyncio.sleep(0.003)
+            raise replica.lose(command)
+
+        replica.propose = lose_late
+        await cluster.post("/lock/acquire", {**BODY, "wait": 0.001}, status=504)
+        await all_waits_end(cluster)
+        await cluster.post("/lock/release", {"key": "k", "client_id": "a"})
+
+        assert not cluster.machine.status("k")["held"]
+
     async def test_first_attempt_without_a_leader_returns_no_leader(self, cluster):
         cluster.replica().troubles = [NoLeader("none")]
 
@@ -129,6 +157,7 @@ class TestNodesAndQuorums:
         assert answer["reason"] == "no_leader"
         assert cluster.log.index == 0
 
+    @pytest.mark.catches("snapshot_tells_no_waiter")
     async def test_node_finds_a_grant_in_an_installed_snapshot(self, cluster):
         """The snapshot skips the entry that granted the lock."""
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
@@ -139,7 +168,7 @@ class TestNodesAndQuorums:
         with cluster.replica().behind_a_snapshot():
             cluster.log.apply(Release("k", "a"))
 
-        assert (await granted)["token"] == 2
+        assert (await asyncio.wait_for(granted, 5))["token"] == 2
         assert not standing.done()
         await cluster.post("/lock/release", {"key": "k", "client_id": "b"})
         assert (await standing)["token"] == 3

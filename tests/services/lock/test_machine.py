@@ -92,6 +92,7 @@ class TestWaiting:
         assert [body["reason"] for body in driver.told().values()] == ["timeout"]
         assert driver.told()["b"]["current"] is None
 
+    @pytest.mark.catches("each_request_has_a_place_of_its_own")
     def test_duplicate_request_joins_the_wait_list_once(self, driver):
         """The same command can be proposed twice."""
         driver.acquire("a")

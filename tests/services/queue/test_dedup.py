@@ -93,6 +93,7 @@ def test_expiry_keeps_up_with_large_batches(queue):
     assert queue.machine.used()["dedup_bytes_max"] == 2000 * (52 + 160)
 
 
+@pytest.mark.catches("restored_queue_forgets_ids")
 def test_a_window_continues_after_an_upgrade(queue):
     old, new = Enqueue("q", b"1", dedup_id="old"), Enqueue("q", b"1", dedup_id="new")
     queue.version = 8

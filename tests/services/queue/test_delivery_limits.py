@@ -155,6 +155,7 @@ def test_job_in_a_full_queue_can_replace_itself_although_it_has_added_a_bucket(q
 @pytest.mark.parametrize(
     "end", [Ack(1), Nack(1), Reject(1), GiveBack(((1, "1"),), seen=True)], ids=lambda each: each.OP
 )
+@pytest.mark.catches("cancelled_thread_loses_its_place")
 def test_cancelled_job_keeps_its_place_until_it_is_settled(queue, end):
     queue(Configure("q", concurrency=1))
     fill(queue, "ab")
@@ -240,6 +241,32 @@ def test_changed_rate_applies_at_once(queue, scope):
     assert (taken(queue, after_ms=59_000), taken(queue, after_ms=1_000)) == ("", "a")
     queue(Configure("q", **{f"{scope}per_second": 10}))
     assert taken(queue, after_ms=100) == "a"
+
+
+@pytest.mark.catches("closed_group_delivers_its_active_message")
+@pytest.mark.parametrize(
+    "closing", [ConfigureGroup("q", "a", paused=True), Configure("q", group_concurrency=2)], ids=["pause", "limit"]
+)
+def test_group_that_closes_before_its_turn_delivers_nothing(queue, closing):
+    queue(Configure("q", group_concurrency=3))
+    fill(queue, "aaa")
+    assert taken(queue, 2, several=True) == "aa"
+    fill(queue, "b")
+
+    queue(closing)
+
+    assert taken(queue) == "b"
+
+
+@pytest.mark.catches("higher_group_limit_opens_no_group")
+def test_higher_limit_opens_a_group_that_has_reached_the_old_limit(queue):
+    queue(Configure("q", group_concurrency=2))
+    fill(queue, "aaaa")
+    assert taken(queue, several=True) == "aa"
+
+    queue(Configure("q", group_concurrency=3))
+
+    assert taken(queue, several=True) == "a"
 
 
 def test_higher_limit_reaches_all_groups_in_bounded_steps(queue, monkeypatch):

@@ -1,13 +1,20 @@
 """Tests moves, which transfer messages from one queue to another in steps. `tests/released` covers their routes."""
 
+import asyncio
+
 import pytest
 
+from mufakat_server.raft.errors import NoLeader
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.queue.moves import runner
 from mufakat_server.services.queue.moves import state as moves
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.moves.runner import COUNT_MAX, RateLimiter, shortened
 from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.messages import Details
+from tests.helpers import eventually
+from tests.services.cluster import Replica, SharedLog
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import begin, fail_first, found, go_on, put, ready
 
@@ -21,6 +28,7 @@ def fail(queues: Driver, queue: str, *payloads: bytes) -> None:
         fail_first(queues, queue)
 
 
+@pytest.mark.catches("restored_move_begins_anew")
 def test_dead_letters_return_to_their_source_queues(queue):
     """The move clears their delivery count and failure details. It ignores a repeated step and newer messages."""
     fail(queue, "a", b"1", b"2")
@@ -142,6 +150,22 @@ def test_move_does_not_exceed_the_requested_rate(per_second):
         now_s = max(now_s, pace.next_s)
 
     assert 10 * per_second <= moved <= 10 * per_second + COUNT_MAX
+
+
+@pytest.mark.catches("move_ends_its_leader")
+async def test_leader_repeats_a_step_whose_proposal_has_failed(monkeypatch):
+    """An error that leaves the task would end the node's process."""
+    monkeypatch.setattr(runner, "POLL_S", 0)
+    node = Replica("node1", SharedLog("queue"))
+    for command in (RaiseVersion(KNOWN), commands.Enqueue("a", b"1"), commands.Configure("b"), Move("a", "b", 0, 5)):
+        node.log.apply(command)
+    node.troubles = [NoLeader("none")]
+
+    moving = asyncio.create_task(runner.carry_out_moves(None, node))
+    await eventually(lambda: moving.done() or node.machine.inner.has_ready("b"))
+
+    assert moving.cancel(), moving.exception()
+    assert not node.troubles
 
 
 def test_moves_share_an_entry():

@@ -214,6 +214,7 @@ def check_damaged_until_the_other_node_returns(group: Group, message_id: int) ->
     assert backlog.drain(at=group.lagging)[1:] == [*map(text, range(1, COUNT))]
 
 
+@pytest.mark.catches("payload_is_found_by_its_checksum")
 def test_a_follower_takes_no_other_payload_with_the_same_checksum_from_its_log() -> None:
     with backlog_of(0) as backlog:
         group = Group(backlog, first=twin_of(99))

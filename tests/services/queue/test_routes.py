@@ -67,6 +67,7 @@ async def test_trailing_space_is_allowed_only_for_an_existing_queue(served):
     assert 1 == message["payload"]
 
 
+@pytest.mark.catches("ended_delivery_can_be_acknowledged")
 async def test_nack_extend_and_reject_by_id_and_receipt(served):
     await served.ok("enq", {"value": 1})
     first = await served.ok("deq", {"visibility": 10})
@@ -177,6 +178,7 @@ async def test_too_large_payload_and_full_queue_are_rejected(served):
     assert "1 messages" in full[1]["detail"]
 
 
+@pytest.mark.catches("ended_delivery_is_told_again")
 async def test_retried_deq_omits_deliveries_that_have_ended(served):
     """The client must not process a message that is acknowledged, delivered to another consumer or cancelled."""
     await served.upgrade().ok("enq_batch", {"messages": [{"value": value} for value in range(4)]})

@@ -1,9 +1,9 @@
-"""Tests the snapshot records of the queue service. `test_machine_random` covers the behaviour after a restore."""
+"""Tests the snapshot records of the queue service. `test_machine_random` covers restores in general."""
 
 import pytest
 
 from mufakat_server.services.base.replicated.versions import MARKS_SINCE
-from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import Message
 from mufakat_server.services.queue.storage.message_table import MessageTable
@@ -20,6 +20,17 @@ def test_records_are_small(queue):
     assert queue.restored().state() == queue.state()
     assert max(map(len, batches)) <= 256
     assert max(sum(len(message[2]) for message in batch) for batch in batches) <= 2 * 256 << 10
+
+
+@pytest.mark.catches("restored_queue_knows_no_deadlines")
+def test_delays_and_visibility_timeouts_end_after_a_restore(queue):
+    queue(Enqueue("q", b"delivered"))
+    queue(Dequeue("q", visibility_ms=1_000))
+    queue(Enqueue("q", b"delayed", delay_ms=1_000))
+
+    messages = queue.restored()(Dequeue("q", 2), 60_000)["messages"]
+
+    assert sorted(each["payload"] for each in messages) == [b"delayed", b"delivered"]
 
 
 def test_unknown_record_is_rejected():

@@ -9,7 +9,7 @@ from mufakat_server.common.api_error import ApiError
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.local import waiting
-from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
+from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, Pop
 from tests.services.queue.server import LoneNode
 
 AB, AC, PREFIX = QueueSet.of_list(["a", "b"]), QueueSet.of_list(["a", "c"]), QueueSet.of_prefix("a")
@@ -68,6 +68,23 @@ async def test_each_message_wakes_the_consumer_that_has_waited_longest_in_any_li
         assert room.awake() == waiters[:count]
 
 
+@pytest.mark.catches("end_of_a_delay_wakes_nobody", "end_of_a_visibility_wakes_nobody", "end_of_a_pause_wakes_nobody")
+async def test_end_of_a_delay_a_visibility_timeout_or_a_pause_wakes_the_consumer(room):
+    log = room.node.log
+    log.apply(Enqueue("delayed", b"1", delay_ms=1_000))
+    log.apply(Configure("paused", paused=True))
+    await room.send("delivered", "paused")
+    log.apply(Dequeue("delivered", visibility_ms=1_000))
+    consumers = {await room.join(name): name for name in ("delayed", "delivered", "paused")}
+    assert room.awake() == []
+
+    log.advance(60_000)
+    log.apply(Configure("paused", paused=False))
+    await asyncio.sleep(0)
+
+    assert [consumers[each] for each in room.awake()] == ["delayed", "delivered", "paused"]
+
+
 @pytest.mark.parametrize("source", ["a", AB, PREFIX])
 async def test_consumer_that_sleeps_again_keeps_its_position(room, source):
     first, second = await room.join(source), await room.join(source)
@@ -82,6 +99,7 @@ async def test_consumer_that_sleeps_again_keeps_its_position(room, source):
     assert room.awake() == [first]
 
 
+@pytest.mark.catches("wake_up_goes_with_its_consumer")
 async def test_woken_consumer_that_leaves_wakes_the_next(room):
     """A wake-up must not be lost when its client disconnects."""
     leaves, stays = await room.join("a"), await room.join(PREFIX)

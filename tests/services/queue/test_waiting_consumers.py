@@ -7,6 +7,7 @@ import pytest
 from mufakat_server.raft.errors import Stopping
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.queue.local.consuming import consume
+from mufakat_server.services.queue.local.parts import local_queues
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue
 from tests.helpers import eventually
 from tests.services.calls import FakeCall
@@ -126,6 +127,7 @@ async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served):
     assert "waiting" in await gone
 
 
+@pytest.mark.catches("delivery_decided_for_nobody_stays_out", "delivery_to_nobody_counts")
 async def test_delivery_to_a_disconnected_client_is_undone(served):
     """The client disconnects during replication. The message is ready at once, and the delivery is not counted."""
     await served.ok("push", {"queue": "q", "payload": 1})
@@ -139,9 +141,10 @@ async def test_delivery_to_a_disconnected_client_is_undone(served):
     queue = served.node.machine.inner.store.queues["q"]
 
     served.node.open.set()
-    await eventually(lambda: queue.counters.delivered == 1 and queue.ready == 1)
+    await eventually(lambda: queue.counters.delivered == 1)
+    await local_queues(served.host).undelivered.flush()
 
-    assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 1
+    assert (await served.ok("deq", {"queue": "q"})).get("delivery") == 1
 
 
 async def test_waiting_and_new_consumers_get_503_when_the_node_stops(served):

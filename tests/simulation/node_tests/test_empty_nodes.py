@@ -72,6 +72,25 @@ def test_by_default_two_lost_disks_grant_no_lock_that_a_stopped_node_holds():
         assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
 
 
+@pytest.mark.catches("wiped_disk_takes_part_at_once")
+def test_wiped_node_does_not_elect_a_node_that_lacks_a_granted_lock():
+    with lock_world() as world:
+        wait_bound(world)
+        leader = world.leader("lock")
+        lagging, wiped = (name for name in world.nodes if name != leader.name)
+        world.isolate(lagging)
+        acquire(world, leader.name)
+        leader.kill()
+
+        wipe(world, wiped)
+        world.mend()
+        world.sleep(5)
+
+        assert world.leader("lock") is None
+        leader.start()
+        assert not acquire(world, lagging, client_id="another")["ok"]
+
+
 @pytest.mark.parametrize(
     ("variable", "value", "reason"),
     [

@@ -9,13 +9,15 @@ from tests.simulation.planted import Bug
 
 _RECEIVING = "raft.snapshots.transfer:SnapshotReceiving"
 _TABLE = "services.queue.storage.message_table:MessageTable"
+#: Matches each JSON string and each object without nesting, even if they overlap.
+_FLAT_JSON = re.compile(rb'(?=("[^"]*"|{[^}]*}))')
 
 
 def found_by_reference(core, applier, wanted: Sequence[Listed]) -> list[Payload]:
     """Searches the unapplied entries for colliding payloads by length and checksum. Skips ambiguous references."""
     log, found = core.log, {}
     for index in range(max(log.first_index, applier.applied_index + 1), log.last_index + 1):
-        for data in re.findall(rb'{"n": "[^"]*", "fill": "[^"]*"}', log.entry(index).data):
+        for data in _FLAT_JSON.findall(log.entry(index).data):
             found.setdefault(ref_of(data), set()).add(data)
     return [Payload(key, ref, *found[ref]) for key, ref in wanted if len(found.get(ref, ())) == 1]
 

@@ -90,7 +90,7 @@ BUGS = (
         "waiter = live_waiter(self.state, context, command.key, command.owner)",
         "waiter = None",
         group="lock",
-        symptom="a deadlock that the machine does not see",
+        symptom="a repeated request does not join the first one, and is rejected as a deadlock",
     ),
     Bug(
         "cycle_over_a_place_in_line_is_not_seen",

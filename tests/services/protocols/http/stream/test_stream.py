@@ -13,11 +13,12 @@ import pytest
 from aiohttp import ClientWebSocketResponse, WSMsgType, WSServerHandshakeError
 
 from mufakat_server.common.json import LEVELS_MAX
+from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.services.protocols.http.guard import TOKEN_SUBPROTOCOL
 from mufakat_server.services.protocols.http.stream import outbox, stream
 from mufakat_server.services.protocols.http.stream.route import SUBPROTOCOL
 from tests.helpers import code_blocks, eventually
-from tests.services.protocols.http.stream.toys import toy_node
+from tests.services.protocols.http.stream.toys import Served, toy_node
 
 
 async def told(socket: ClientWebSocketResponse, count: int) -> list[list[Any]]:
@@ -82,19 +83,32 @@ async def test_a_cancellation_does_not_affect_a_later_request_in_its_frame(serve
     await eventually(lambda: served.toys.waiting == 1)
 
 
-@pytest.mark.parametrize("is_polite", [True, False])
-async def test_a_disconnect_cancels_the_waiting_requests(served, is_polite):
+async def with_waiting_requests(served: Served, count: int) -> ClientWebSocketResponse:
     socket = await served.connect()
-    await ask(socket, *([number, "lock.wait"] for number in range(1, 101)))
-    await eventually(lambda: served.toys.waiting == 100)
+    await ask(socket, *([number, "lock.wait"] for number in range(1, count + 1)))
+    await eventually(lambda: served.toys.waiting == count)
+    return socket
 
-    if is_polite:
-        await socket.close()
-    else:
-        socket._response.connection.transport.abort()
+
+async def test_a_disconnect_cancels_the_waiting_requests(served):
+    socket = await with_waiting_requests(served, 100)
+
+    socket._response.connection.transport.abort()
 
     await eventually(lambda: served.toys.withdrawn == 100)
     assert served.toys.waiting == 0
+
+
+@pytest.mark.catches("end_of_a_stream_ends_with_its_connection")
+async def test_a_close_cancels_the_waiting_requests_although_the_connection_ends_first(served):
+    """The cleanup takes several iterations of the event loop, and the lost connection cancels the stream's task."""
+    count = 5 * WAKEUP_BUDGET
+    socket = await with_waiting_requests(served, count)
+
+    await socket.close()
+    await eventually(lambda: served.toys.withdrawn and not served.open_streams and not served.context.background)
+
+    assert (served.toys.withdrawn, served.toys.waiting) == (count, 0)
 
 
 @pytest.mark.long

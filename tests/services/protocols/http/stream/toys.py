@@ -103,6 +103,10 @@ class Served:
         self.toys: Toys = context.services.lock
         self.context = context
 
+    @property
+    def open_streams(self) -> float | None:
+        return self.context.metrics.registry.get_sample_value("mufakat_streams")
+
     async def connect(self, **options: Any) -> ClientWebSocketResponse:
         """Opens a stream and reads its greeting."""
         socket = await self.client.ws_connect("/stream", **options)
