@@ -233,6 +233,7 @@ def test_leader_grants_no_lease_longer_than_the_agreed_length(agreed_ms, own_ms)
     assert may_serve(leader)
 
 
+@pytest.mark.catches("leader_waits_for_leases_of_its_own_length")
 def test_agreed_lease_length_shrinks_only_after_all_longer_leases_expire() -> None:
     """A node may hold a lease from an earlier leader, and the next leader must still wait for that lease."""
     leader = leader_of(AGREED, check_quorum=False, lease_ms=300, lease_drift_percent=5)
@@ -271,6 +272,7 @@ def test_write_waits_for_a_node_until_it_applies_the_entry_or_its_lease_expires(
     assert leases.is_done(leader.core, "c", index)
 
 
+@pytest.mark.catches("lease_of_a_removed_member_is_forgotten")
 def test_re_added_id_does_not_end_the_wait_for_the_lease_of_the_removed_server() -> None:
     """The removed server may not know of its removal, and serves reads until its lease expires."""
     leader = leading("b", "c")

@@ -57,6 +57,17 @@ async def test_an_isolated_leader_learns_that_its_entry_was_replaced(group, lead
     assert leader.machine.commands == [b"y", b"x"]
 
 
+@pytest.mark.catches("reads_are_answered_at_once")
+async def test_a_read_at_a_lagging_follower_sees_an_acknowledged_write(group, leader, follower):
+    group.network.isolate(follower.id)
+    await leader.propose(b"x")
+    group.network.heal()
+
+    await follower.read_index()
+
+    assert follower.machine.commands == [b"x"]
+
+
 async def test_a_stopping_leader_hands_over_first(group, leader):
     """The group gets a new leader without an election timeout."""
     await leader.propose(b"x")

@@ -62,6 +62,17 @@ def test_damage_at_any_offset_is_reported_and_can_be_replaced(damage: str, resta
         assert payloads.read(LISTED) == {each.key: each.data for each in THREE}
 
 
+@pytest.mark.catches("unsettled_payload_file_is_freed")
+def test_a_new_file_is_not_freed_before_its_snapshot_takes_effect() -> None:
+    payloads = Payloads(MemoryFiles(), MEMORY_DIRECTORY)
+    payloads.add(THREE)
+
+    payloads.free()
+    payloads.use(1, manifest_of(THREE))
+
+    assert payloads.check(LISTED) == {each.key: each.data for each in THREE}
+
+
 @pytest.mark.parametrize(("writer", "is_kept"), [("ours", True), ("ours too", False), ("", False)])
 def test_a_claim_keeps_only_the_files_that_its_group_is_known_to_have_written(writer: str, is_kept: bool) -> None:
     files = MemoryFiles()

@@ -30,6 +30,7 @@ def node() -> Node:
     return Node()
 
 
+@pytest.mark.catches("absence_is_told_too_early")
 def test_removal_is_recent_for_a_fixed_time(node):
     node.remove("k")
 

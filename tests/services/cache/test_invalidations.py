@@ -59,6 +59,7 @@ def leader() -> Leader:
     return Leader()
 
 
+@pytest.mark.catches("invalidation_of_a_tag_waits_for_nobody")
 def test_tag_invalidation_waits_for_exactly_the_holders_of_its_lines(leader, monkeypatch):
     """This includes the holders of lines that a later entry sweeps."""
     monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 1)

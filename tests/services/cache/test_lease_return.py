@@ -66,6 +66,16 @@ async def test_lease_is_returned_if_the_client_hangs_up_just_before_the_write(cl
     assert token(cluster) is None
 
 
+@pytest.mark.catches("lease_that_no_caller_has_stays", "lease_to_nobody_counts_as_told")
+async def test_another_caller_gets_the_lease_of_an_undelivered_response(cluster):
+    undelivered = await coordinator(cluster).read("k", lease_ms=300_000, wait_s=0)
+
+    coordinator(cluster).undo("k", undelivered["lease"])
+    await eventually(lambda: not cluster.hosts["node1"].background)
+
+    assert "lease" in await cluster.post("/cache/get", {"key": "k", "lease_ttl": 300}, "node2")
+
+
 async def test_lease_from_a_fill_that_is_applied_late_is_returned(cluster):
     """After an unknown outcome, the entry may be applied when no caller is waiting any more."""
     cluster.log.apply(Fill("k", "node1", 300_000, "node1:boot", ""))

@@ -104,6 +104,17 @@ async def test_value_expires_on_every_node(cluster):
         assert not (await cluster.post("/cache/get", {"key": "k"}, node))["hit"]
 
 
+@pytest.mark.catches("old_version_can_be_swapped")
+async def test_put_with_an_outdated_version_changes_nothing(cluster):
+    seen = await cluster.post("/cache/put", {"key": "k", "val": 1})
+    await cluster.post("/cache/put", {"key": "k", "val": 2}, "node2")
+
+    refused = await cluster.post("/cache/put", {"key": "k", "val": 3, "if_version": seen["version"]}, status=409)
+
+    assert refused["reason"] == "version_mismatch"
+    assert (await cluster.post("/cache/get", {"key": "k"}))["val"] == 2
+
+
 async def test_the_retry_of_a_conditional_write_succeeds_after_its_ttl(cluster):
     """`version_mismatch` means "not done". A compare-and-set loop would apply its change a second time."""
     cluster.log.apply(RaiseVersion(KNOWN))

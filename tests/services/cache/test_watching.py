@@ -22,7 +22,7 @@ from mufakat_server.services.cache import watching
 from mufakat_server.services.cache.local import change_feed
 from mufakat_server.services.cache.local.change_feed import LAST_NUMBER, Changes, Gap
 from mufakat_server.services.cache.local.parts import local_cache
-from mufakat_server.services.cache.replicated.commands import Fill
+from mufakat_server.services.cache.replicated.commands import Fill, Put
 from mufakat_server.services.protocols.http import events
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.services.cluster import Cluster, Replica, SharedLog
@@ -119,6 +119,7 @@ async def test_watcher_receives_only_the_changes_of_its_key(cluster):
 
 
 @pytest.mark.parametrize("query", ["key=k&since=1", "key=k&since=1-0", "prefix=&since=1"])
+@pytest.mark.catches("watch_goes_on_from_now")
 async def test_watcher_resumes_after_a_version(cluster, query):
     """A client can read a line and then watch from its version without missing a change."""
     for number in range(3):
@@ -127,7 +128,8 @@ async def test_watcher_resumes_after_a_version(cluster, query):
     async with watch(cluster, query) as stream:
         await cluster.post("/cache/put", {"key": "k", "val": 9})
 
-        assert await stream.told(3) == [("write", "k", 2), ("write", "k", 3), ("write", "k", 4)]
+        for version in (2, 3, 4):
+            assert await stream.told(1) == [("write", "k", version)]
     assert cluster.replica().read_rounds == 0
 
 
@@ -218,13 +220,16 @@ async def test_watcher_without_a_position_waits_for_a_leader(cluster, monkeypatc
     assert block["event"] == "ready"
 
 
+@pytest.mark.catches("snapshot_is_no_gap", "forgotten_history_is_no_gap")
 async def test_installed_snapshot_causes_a_gap(cluster):
     async with watch(cluster, "key=k") as stream:
-        hub(cluster)._on_restored(type("Meta", (), {"index": 90}))
+        with cluster.replica().behind_a_snapshot():
+            cluster.log.apply(Put("k", b"1", "node2"))
+        await cluster.post("/cache/put", {"key": "k", "val": 2})
         gap = await stream.block()
 
-        assert (gap["event"], gap["data"]) == ("gap", {"reason": "snapshot", "position": f"90-{LAST_NUMBER}"})
-    async with watch(cluster, "key=k&since=7") as stream:
+        assert (gap["event"], gap["data"]) == ("gap", {"reason": "snapshot", "position": f"1-{LAST_NUMBER}"})
+    async with watch(cluster, "key=k&since=0") as stream:
         assert (await stream.block())["event"] == "gap"
 
 
@@ -330,6 +335,7 @@ def test_position_from_before_a_restore_is_reported_as_a_gap(node):
     assert not hub.is_ahead(watcher)
 
 
+@pytest.mark.catches("slow_watcher_loses_changes")
 async def test_slow_watcher_gets_a_gap_and_then_new_changes(node, monkeypatch):
     monkeypatch.setattr(change_feed, "BUFFER_MAX", 3)
     gaps = Counter()

@@ -231,6 +231,7 @@ def test_a_follower_takes_no_payload_from_an_entry_that_a_later_leader_has_repla
 
 
 @pytest.mark.parametrize("fault", ["timeout", "wrong bytes", "no descriptors"])
+@pytest.mark.catches("missing_reply_counts_as_damage")
 def test_a_follower_waits_for_a_payload_that_the_leader_has_not_reported_as_damaged(group, fault):
     group.backlog.damage(group.other, 100)
     reader, files = group.backlog.replica(group.leader).payloads, group.backlog.files(group.leader)[0]

@@ -102,6 +102,7 @@ def test_a_deletion_rejects_a_fill_even_if_the_key_is_written_again(world, way, 
     assert world.run(run())["ok"] == is_stored
 
 
+@pytest.mark.catches("view_of_the_leader_ignores_key_tags")
 def test_an_undone_change_invalidates_nothing(world):
     origin = roles(world)[1]
     failing = "redis.call('del', 'user') assert(not redis.call('get', 'view')) error('undone')"

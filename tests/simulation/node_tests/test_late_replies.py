@@ -56,17 +56,22 @@ def late_replies(world, commands, *, before=(), is_replaced=True):
         (transaction(POP, *COUNT), [b"job", 1, 1]),
         (transaction(POP, ("SET", "k", "A", "PX", 500), ("GET", "k")), [b"job", "OK", b"A"]),
         (transaction(("SET", "k", 0, "NX", "PX", 500), ("INCRBY", "k", 5)), ["OK", 5]),
-        ([script(f"{LUA_COUNT} {LUA_POP}")], b"job"),
         ([script(f"{LUA_COUNT} return hits")], 1),
         ([script(f"{LUA_TAKE} {LUA_POP}")], b"job"),
         ([script("redis.call('hset', 'k', 'tokens', 4) redis.call('pexpire', 'k', 500) return {1, 4}")], [1, 4]),
         ([("GETEX", "held", "PX", 500)], b"A"),
         (transaction(POP, script("redis.call('lpush', 'k', 1) return redis.call('pexpire', 'k', 500)")), [b"job", 1]),
     ],
-    ids=["counter", "value", "window", "pop", "count", "job lock", "token bucket", "GETEX", "moving window"],
+    ids=["counter", "value", "window", "count", "job lock", "token bucket", "GETEX", "moving window"],
 )
 def test_a_late_reply_delivers_its_data(world, commands, reply):
     assert late_replies(world, commands)[-1] == reply
+
+
+@pytest.mark.long
+@pytest.mark.catches("late_reply_replaces_the_data_of_a_script")
+def test_a_late_script_delivers_the_job_that_it_has_popped(world):
+    assert late_replies(world, [script(f"{LUA_COUNT} {LUA_POP}")]) == [b"job"]
 
 
 @pytest.mark.long
@@ -114,6 +119,7 @@ def test_a_late_transaction_does_not_report_a_watched_lock_as_taken(world, more,
     assert late_replies(world, commands, before=[("WATCH", "k")])[-1] == reply
 
 
+@pytest.mark.catches("late_reply_replaces_a_whole_transaction")
 def test_a_late_transaction_uses_the_null_of_resp3(world):
     assert late_replies(world, transaction(TAKE, POP), before=[("HELLO", 3)])[-1] == [None, b"job"]
 

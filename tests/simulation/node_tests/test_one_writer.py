@@ -1,6 +1,7 @@
 """Tests Redis writes at the leader and large commits on simulated nodes, with faults at chosen moments."""
 
 import asyncio
+from itertools import product
 
 import pytest
 
@@ -33,10 +34,8 @@ MOMENTS = {
 }
 
 
-@pytest.mark.parametrize("fault", ["kill", "freeze", "stop"])
-@pytest.mark.parametrize("moment", MOMENTS)
-@pytest.mark.nightly_except("*-kill", "decided-*")
-def test_a_large_commit_runs_once_and_keeps_its_reply_when_the_leader_fails(world, moment, fault):
+def count_all_with_fault(world, moment, fault):
+    """Returns the reply of a large commit whose leader fails, and the values of its keys."""
     leader, origin, third = roles(world)
 
     async def run():
@@ -47,7 +46,52 @@ def test_a_large_commit_runs_once_and_keeps_its_reply_when_the_leader_fails(worl
         getattr(leader, fault)()
         return await reply, await (await connect(third))("MGET", *KEYS)
 
-    assert world.run(run()) == (b"first", [b"1"] * len(KEYS))
+    return world.run(run())
+
+
+@pytest.mark.catches("request_of_a_decided_commit_is_sent_again")
+def test_a_new_leader_completes_a_decided_commit_and_does_not_run_it_again(world):
+    assert count_all_with_fault(world, "decided", "kill") == (b"first", [b"1"] * len(KEYS))
+
+
+@pytest.mark.parametrize(
+    ("moment", "fault"),
+    [each for each in product(MOMENTS, ("kill", "freeze", "stop")) if each != ("decided", "kill")],
+)
+@pytest.mark.nightly_except("*-kill", "decided-*")
+def test_a_large_commit_runs_once_and_keeps_its_reply_when_the_leader_fails(world, moment, fault):
+    assert count_all_with_fault(world, moment, fault) == (b"first", [b"1"] * len(KEYS))
+
+
+@pytest.mark.catches("request_is_sent_again_before_the_new_term_is_applied")
+def test_a_command_runs_once_if_only_the_next_leader_commits_it(world):
+    leader, origin, third = roles(world)
+    log = third.context.nodes["cache"].core.log
+
+    async def run():
+        client, last_index = await connect(origin), log.last_index
+        reply = asyncio.create_task(client("INCR", "a"))
+        await until(lambda: log.last_index > last_index)
+        leader.kill()
+        return await reply, await client("GET", "a")
+
+    assert world.run(run()) == (1, b"1")
+
+
+@pytest.mark.catches("decision_does_not_wait_for_holders")
+def test_a_partitioned_node_serves_no_old_key_after_a_client_has_seen_a_large_commit(world):
+    """The commit stores k39 first and k0 last. The follower serves k0 until its read lease ends."""
+    leader, holder, _ = roles(world)
+
+    async def run():
+        client, observer, reader = await connect(leader), await connect(leader), await connect(holder)
+        await reader("SET", "k0", 0)
+        world.isolate(holder.name)
+        client.writer.write(said("EVAL", COUNT_ALL, len(KEYS), *KEYS))
+        await until(lambda: store_of(leader).unsettled)
+        return await observer("GET", "k39"), (await reader("GET", "k0")).split()[0]
+
+    assert world.run(run()) == (b"1", "LOADING")
 
 
 def test_no_reader_sees_an_old_key_after_a_new_one(world):

@@ -8,6 +8,7 @@ from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
 from tests.simulation.fixtures.redis_world import connect, wait_applied
 from tests.simulation.fixtures.redis_world import world as world
+from tests.simulation.fixtures.script_world import roles, store_of, until
 from tests.simulation.harness.plan import REDIS_PORT
 
 pytestmark = pytest.mark.long
@@ -31,6 +32,36 @@ def test_key_missing_from_a_listing_is_not_served_by_another_node(world, listing
         return await reader("GET", "k")
 
     assert world.run(list_then_get()).startswith("LOADING")
+
+
+@pytest.mark.catches("writer_reads_its_value_too_early")
+def test_node_of_a_writer_does_not_serve_the_new_value_while_another_node_serves_the_old_one(world):
+    """A partitioned follower serves the old value until its read lease ends."""
+    leader, holder, _ = roles(world)
+
+    async def read_at_both_nodes():
+        writer, neighbour, reader = await connect(leader), await connect(leader), await connect(holder)
+        await reader("SET", "k", "old")
+        world.isolate(holder.name)
+        writer.writer.write(said("SET", "k", "new"))
+        await until(lambda: b"new" in store_of(leader).line("k").value)
+        return await neighbour("GET", "k"), (await reader("GET", "k")).split()[0]
+
+    assert world.run(read_at_both_nodes()) == (b"new", "LOADING")
+
+
+@pytest.mark.catches("redis_write_wakes_no_blocked_client")
+def test_blocked_client_gets_its_element_long_before_its_timeout(world):
+    leader, follower, _ = roles(world)
+
+    async def push_to_a_blocked_client():
+        pusher, popper = await connect(leader), await connect(follower)
+        popped = asyncio.create_task(popper("BLPOP", "jobs", 10))
+        await asyncio.sleep(0.2)
+        await pusher("RPUSH", "jobs", "job")
+        return await asyncio.wait_for(popped, 0.1)
+
+    assert world.run(push_to_a_blocked_client()) == [b"jobs", b"job"]
 
 
 def test_listings_need_no_log_entry(world):

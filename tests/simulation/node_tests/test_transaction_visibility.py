@@ -33,8 +33,9 @@ OBSERVATIONS = {
     "key event": (("SUBSCRIBE", "__keyevent@0__:del"), [b"message", b"__keyevent@0__:del", b"gone"]),
 }
 #: The pop changes what the other commands see. Commands in one batch could hide each other's missing wait.
-ALONE = ["BLPOP", "rejected write", "EVAL_RO", "KEYS in a script"]
-TOGETHER = [name for name in OBSERVATIONS if name not in ALONE]
+WRITES, SCRIPTS = ["BLPOP", "rejected write"], ["EVAL_RO", "KEYS in a script"]
+TOGETHER = [name for name in OBSERVATIONS if name not in WRITES + SCRIPTS]
+AT_EACH_ROLE = pytest.mark.parametrize("at_leader", [True, False], ids=["leader", "follower"])
 
 
 def roles(world):
@@ -42,9 +43,7 @@ def roles(world):
     return leader, *(node for node in world.nodes.values() if node is not leader)
 
 
-@pytest.mark.parametrize("at_leader", [True, False], ids=["leader", "follower"])
-@pytest.mark.parametrize("names", [*([name] for name in ALONE), TOGETHER], ids=[*ALONE, "others"])
-def test_no_node_serves_an_old_value_after_a_client_has_seen_the_transaction(world, names, at_leader):
+def check_no_old_value_after(world, names, at_leader):
     """A partitioned follower serves x until its read lease ends. Each case needs a new cluster, because a node that
     is cut off repeatedly is sick and gets no lease."""
     leader, holder, other = roles(world)
@@ -69,6 +68,25 @@ def test_no_node_serves_an_old_value_after_a_client_has_seen_the_transaction(wor
         return dict(zip(names, await asyncio.gather(*observations), strict=True))
 
     assert world.run(run()) == {name: (OBSERVATIONS[name][1], "LOADING") for name in names}
+
+
+@AT_EACH_ROLE
+@pytest.mark.parametrize("name", WRITES)
+@pytest.mark.catches("reply_leaves_before_its_release")
+def test_no_node_serves_an_old_value_after_a_write_has_seen_the_transaction(world, name, at_leader):
+    check_no_old_value_after(world, [name], at_leader)
+
+
+@AT_EACH_ROLE
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_no_node_serves_an_old_value_after_a_script_has_seen_the_transaction(world, name, at_leader):
+    check_no_old_value_after(world, [name], at_leader)
+
+
+@AT_EACH_ROLE
+@pytest.mark.catches("read_waits_only_for_its_own_key", "message_is_sent_before_its_release")
+def test_no_node_serves_an_old_value_after_a_reader_or_subscriber_has_seen_the_transaction(world, at_leader):
+    check_no_old_value_after(world, TOGETHER, at_leader)
 
 
 @pytest.mark.parametrize("protocol", ["redis", "http"])

@@ -124,20 +124,34 @@ async def test_reads_with_unknown_keys_need_no_entry(redis, other, commands):
     assert redis.cluster.log.index == before
 
 
-@pytest.mark.parametrize(("bytes_max", "reply"), [(1000, b"$1\r\n"), (1, b"")], ids=["kept", "forgotten"])
-async def test_a_reply_survives_a_snapshot_or_the_connection_closes(redis, other, monkeypatch, bytes_max, reply):
-    monkeypatch.setattr(kept_replies, "REPLIES_BYTES_MAX", bytes_max)
-    await other("RPUSH", "jobs", "a", "b")
+async def pop_behind_a_snapshot(redis, client, monkeypatch):
+    """Sends `LPOP` from a client of node2. A snapshot then replaces its log entry at that node."""
+    await client("RPUSH", "jobs", "a", "b")
     node, log = redis.cluster.replica("node2"), redis.cluster.log
-
     with monkeypatch.context() as patch:
         patch.setattr(log, "flush", lambda: None)
-        other.writer.write(said("LPOP", "jobs"))
+        client.writer.write(said("LPOP", "jobs"))
         await eventually(lambda: log.unapplied)
     with node.behind_a_snapshot():
         log.flush()
 
-    assert await other.reader.readline() == reply
+
+@pytest.mark.catches("replies_in_a_snapshot_are_ignored")
+async def test_a_reply_survives_a_snapshot(redis, other, monkeypatch):
+    """In a new term, the node sends each request again that has no reply."""
+    await pop_behind_a_snapshot(redis, other, monkeypatch)
+    redis.cluster.log.term += 1
+
+    assert await other.heard() == b"a"
+    assert redis.cluster.machine.store.line("jobs").value.count == 1
+
+
+async def test_the_connection_closes_if_a_snapshot_lacks_its_reply(redis, other, monkeypatch):
+    monkeypatch.setattr(kept_replies, "REPLIES_BYTES_MAX", 1)
+
+    await pop_behind_a_snapshot(redis, other, monkeypatch)
+
+    assert await other.reader.readline() == b""
     assert redis.cluster.machine.store.line("jobs").value.count == 1
 
 

@@ -10,6 +10,7 @@ from mufakat_server.services.protocols.redis.writes.messages import CommandReque
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.catches("frame_after_a_gap_is_accepted")
 def test_each_message_arrives_once_although_frames_are_lost_repeated_and_reordered(monkeypatch, seed):
     monkeypatch.setattr(link, "FRAME_BYTES", 10)
     monkeypatch.setattr(link, "WINDOW_BYTES", 80)

@@ -42,6 +42,7 @@ async def test_a_script_moves_more_than_a_thousand_jobs(client, other):
     assert await client.together(("LLEN", "ready"), ("DBSIZE",)) == [1100, 1101]
 
 
+@pytest.mark.catches("redis_long_run_ignores_conflicts")
 async def test_other_keys_are_served_during_a_long_run_and_its_keys_wait(client, neighbour, pauses):
     await delay(client, 200)
     pauses.clear()

@@ -116,6 +116,7 @@ APPEND = "local v = redis.call('get', 'a') .. 'z' redis.call('set', 'a', v) retu
 
 
 @pytest.mark.parametrize("command", [("APPEND", "a", "z"), ("EVAL", APPEND, 0)])
+@pytest.mark.catches("redis_commit_compares_nothing")
 async def test_a_change_between_reading_and_writing_is_not_lost(redis, client, command):
     """The command reads the value, writes only if the version is unchanged, and otherwise runs again."""
     await client("SET", "a", "x")
@@ -143,3 +144,14 @@ async def test_deleting_an_absent_key_revokes_its_fill_lease(redis, client, comm
     lease = log.apply(Fill("a", "node2", 10_000, "boot"))["node2"]["lease"]
     await client.together(("MULTI",), (command, "a"), ("EXEC",))
     assert log.apply(Put("a", b"1", "node2", lease=lease))["node2"]["reason"] == "lease_lost"
+
+
+@pytest.mark.catches("flush_leaves_fill_leases")
+async def test_a_value_that_was_computed_before_a_flush_is_not_stored(redis, client):
+    log = redis.cluster.log
+    lease = log.apply(Fill("a", "node2", 10_000, "boot"))["node2"]["lease"]
+
+    await client("FLUSHDB")
+    log.apply(Put("a", b"1", "node2", lease=lease))
+
+    assert await client("GET", "a") is None
