@@ -139,7 +139,11 @@ PARTS: dict[str, Part] = {
         "raft/health raft/transport tests/simulation/health",
     ),
     "admission": Part([make("sim-admission")], "raft/admission raft/core tests/raft/admission"),
-    "bugs": Part([make("sim-selftest"), make("sim-shell-selftest")], f"{REPLICATION} {SERVICES} {SIMULATOR}"),
+    "bugs": Part(
+        [make("sim-selftest"), make("sim-shell-selftest")],
+        f"{REPLICATION} {SERVICES} {SIMULATOR} {LIBRARY} services/protocols/http services/protocols/redis "
+        "tests/planting.py tests/raft tests/services",
+    ),
     "history": Part(
         [make("check-history"), make("check-history-selftest")],
         "raft services/lock services/cache tests/chaos/history",
