@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.services.tools.launcher import printing
-from mufakat_server.services.tools.launcher.backends import containers
+from mufakat_server.services.tools.launcher.backends import containers, docker_engine
 from mufakat_server.services.tools.launcher.backends.containers import DockerBackend
 from mufakat_server.services.tools.launcher.backends.docker_engine import (
     FAILURE_LINES,
     Engine,
+    ImageNotBuilt,
     follow_docker,
     run_logged,
 )
@@ -47,6 +48,8 @@ elif arguments[0] == "logs":
     second = {{"node1": 2, "node2": 1}}[arguments[-1][-5:]]
     print(json.dumps({{"timestamp": f"2026-11-27T23:11:0{{second}}Z", "level": "info", "event": arguments[-1]}}))
     print("to stderr", file=sys.stderr)
+elif arguments[0] == "image" and arguments[-1] == "loaded":
+    print("sha256:1")
 elif arguments[0] == "events":
     print(os.getpid(), flush=True)
     time.sleep(600)
@@ -155,6 +158,25 @@ def test_failed_compose_shows_its_last_lines_and_the_log_path(backend, docker, t
     errors = capfd.readouterr().err.splitlines()
     assert errors[:-1] == [f"  line {number}" for number in range(500 - FAILURE_LINES, 500)]
     assert str(tmp_path / "home" / "compose-up.log") in errors[-1]
+
+
+@pytest.mark.parametrize(
+    ("base", "has_wheels", "advice"),
+    [
+        ("", False, r"run `make base-image` in .*, and set MUFAKAT_BASE_IMAGE=mufakat-base:local\.$"),
+        ("mufakat-base:local", True, r"is not on this host\. .* run `make base-image` in [^=]*$"),
+        ("loaded", False, r"why\. If the build cannot reach PyPI, run `make base-image`"),
+        ("loaded", True, r"why\. The build uses only the downloaded packages\."),
+    ],
+)
+def test_failed_build_names_what_is_missing(backend, docker, monkeypatch, base, has_wheels, advice):
+    (docker / "ps").write_text("")
+    (docker / "code").write_text("1")
+    monkeypatch.setenv("MUFAKAT_BASE_IMAGE", base)
+    monkeypatch.setattr(docker_engine, "WHEELS_CONFIG", docker / ("code" if has_wheels else "pip.conf"))
+
+    with pytest.raises(ImageNotBuilt, match=advice):
+        backend.prepare()
 
 
 def test_new_cluster_rejects_the_volumes_of_another_cluster(backend, docker):

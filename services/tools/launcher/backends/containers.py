@@ -37,6 +37,7 @@ from .docker_engine import (
     REVISION_VARIABLE,
     Engine,
     ImageNotBuilt,
+    build_advice,
     call_docker,
     ensure_image,
     follow_docker,
@@ -178,8 +179,7 @@ class DockerBackend(Backend):
             ensure_image(prebuilt)
         elif self._compose("build"):
             raise ImageNotBuilt(
-                "The image could not be built; the lines above say why. If the base image cannot be fetched, set the "
-                "environment variable MUFAKAT_BASE_IMAGE to a local Debian-like image with Python 3.14 and venv."
+                f"The image could not be built; the lines above say why. {build_advice(self._environ)}"
             )
         self._check_volumes()
 

@@ -42,6 +42,11 @@ COMPOSE_FOLDER = Path(__file__).resolve().parents[4] / "docker"
 IMAGE_VARIABLE = "MUFAKAT_IMAGE"
 #: The name that the compose files give to the image that they build.
 IMAGE_DEFAULT = "mufakat:local"
+BASE_VARIABLE = "MUFAKAT_BASE_IMAGE"
+#: The image that `make base-image` builds.
+BASE_LOCAL = "mufakat-base:local"
+#: `make base-image` also writes this file, which makes the build use the packages in its folder instead of PyPI.
+WHEELS_CONFIG = COMPOSE_FOLDER / "wheels" / "pip.conf"
 #: Passes the git commit to docker/Dockerfile, which stores it in an image label.
 REVISION_VARIABLE = "MUFAKAT_REVISION"
 GIT_SECONDS_MAX = 5.0
@@ -192,11 +197,25 @@ def _print_end(log_path: Path) -> None:
     print(f"These are the last lines of the output; see {log_path} for all of it.", file=sys.stderr, flush=True)
 
 
+def _has_image(name: str) -> bool:
+    return _output(("docker", "image", "inspect", "--format", "{{.Id}}", name), CALL_TIMEOUT_SECONDS) is not None
+
+
+def build_advice(environ: Mapping[str, str]) -> str:
+    """Returns the remedies for a failed build. A build downloads the base image and the packages."""
+    base, make = environ.get(BASE_VARIABLE), f"`make base-image` in {COMPOSE_FOLDER.parent}"
+    if not base or not _has_image(base):
+        missing = f"The image {base} ({BASE_VARIABLE}) is not on this host. " if base else ""
+        choice = "" if base == BASE_LOCAL else f", and set {BASE_VARIABLE}={BASE_LOCAL}"
+        return f"{missing}If Docker cannot reach its registry or PyPI, run {make}{choice}."
+    if not WHEELS_CONFIG.exists():
+        return f"If the build cannot reach PyPI, run {make}, which downloads the Python packages for this clone."
+    return f"The build uses only the downloaded packages. If one is missing, delete {WHEELS_CONFIG}, and run {make}."
+
+
 def ensure_image(name: str) -> None:
     """Pulls the prebuilt image unless the engine already has it."""
-    try:
-        call_docker("image", "inspect", "--format", "{{.Id}}", name)
-    except ClusterError:
+    if not _has_image(name):
         try:
             call_docker("pull", "--quiet", name)
         except ClusterError as error:
