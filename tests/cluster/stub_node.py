@@ -9,6 +9,7 @@ Marker files next to the data directory change the stub's behaviour:
 - `too_new`: it reports data of a newer release.
 - `old`: it reports the log version of 0.3.0, which is below the floor.
 - `damaged`: it reports that its data of the group `queue` is damaged.
+- `other_token`: it rejects the admin token.
 - `refuse`: it exits at once with an error message.
 - `hang`: it ignores SIGTERM.
 - `late`: it starts and stops slowly.
@@ -99,7 +100,7 @@ class Answers(BaseHTTPRequestHandler):
         known = {"ok": True, "id": NODE_ID, "cluster": os.environ["MUFAKAT_CLUSTER_ID"]}
         answer = status() if self.path == "/status" else known
         body = json.dumps(answer).encode()
-        self.send_response(200)
+        self.send_response(401 if self.path == "/status" and (FOLDER / "other_token").exists() else 200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

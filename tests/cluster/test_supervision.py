@@ -20,8 +20,9 @@ from mufakat_server.services.tools.launcher.commands import status
 from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import next_steps, status_json, status_text
 from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, choose_mode, down, up
-from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
+from mufakat_server.services.tools.launcher.errors import AccessDenied, ClusterError, Conflict, NoCluster, UsageError
 from mufakat_server.services.tools.launcher.home import Record
+from mufakat_server.services.tools.launcher.inspection import waiting
 from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from tests.cluster.tools import COMMAND, NODES, ROOT, STUB, cluster_in, mark, running, states, wait_until
@@ -85,12 +86,18 @@ def test_node_that_exits_during_startup_is_reported_with_its_last_log_lines(surr
         up(surroundings, request_combined)
 
 
-def test_readiness_timeout_reports_the_reason_of_the_node(stubs):
+def test_readiness_timeout_reports_the_reason_of_the_node(stubs, monkeypatch):
     backend = stubs.require_backend()
     mark(stubs, "node2", "unready")
 
     with pytest.raises(ClusterError, match=r"Not ready after \d+ s: node2 \(lock: no leader is known\)"):
         wait_ready(backend, backend.topology.nodes, timeout_seconds=0.2)
+
+    # A node that rejects the token ends the wait before its timeout.
+    mark(stubs, "node2", "other_token")
+    monkeypatch.setattr(waiting, "BLOCKED_SECONDS_MAX", 0)
+    with pytest.raises(AccessDenied, match=r"node2 .* admin token.*`mufakat restart`"):
+        wait_ready(backend, backend.topology.nodes, timeout_seconds=10)
 
 
 @pytest.mark.parametrize(

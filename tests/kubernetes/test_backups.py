@@ -42,7 +42,6 @@ def test_scheduled_backup_is_restored_into_a_new_namespace_with_one_command(apps
     other.wait_ready(name="shop-mufakat-cache")
     assert "restored from a backup" not in other.kubectl("logs", "shop-mufakat-cache-0")
     assert other.mufakat("shop-mufakat-cache-0", "cache get key0 --node localhost:8000").strip() == "later"
-    other.wait_for_names()
     other.upgrade("queue.replicas=4", release="shop")
     assert [len(other.voters("shop-mufakat-lock-0")[group]) for group in ("lock", "queue")] == [3, 4]
     assert apps.get("jobs,secrets", "--selector", "app.kubernetes.io/instance=shop")["items"] == []

@@ -12,14 +12,9 @@ from tests.kubernetes.namespace import WAIT, WITHIN_SECONDS, first_pods, image_v
 pytestmark = pytest.mark.kubernetes
 
 
-@pytest.fixture(autouse=True)
-def current_names(loaded):
-    """The Job before an upgrade refuses it while it cannot reach a pod that the previous test has replaced."""
-    loaded.wait_for_names()
-
-
 def test_helm_test_and_commands_in_a_pod_need_no_arguments(loaded):
     assert "Succeeded" in loaded.helm("test", "mufakat")
+    loaded.wait_for_names()
     assert loaded.problems("mufakat-1") == []
     assert loaded.mufakat("mufakat-1", "status").count("running") == 9
     assert loaded.voters() == first_pods(3)

@@ -28,7 +28,6 @@ def test_running_cluster_switches_to_one_shared_certificate(apps):
     with apps.without_failed_calls("optional TLS"):
         apps.upgrade(",".join(["tls.enabled=true,tls.optional=true", *settings]))
     apps.kubectl("delete", "pod", "load")
-    apps.wait_for_names()
     apps.upgrade("tls.optional=false")
 
     assert "Succeeded" in apps.helm("test", "mufakat")

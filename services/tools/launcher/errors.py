@@ -1,8 +1,9 @@
 """Defines the errors of the cluster commands, and formats OS errors for users.
 
-The error classes come from `mufakat_cli.errors`. Each has an exit code:
+Most error classes come from `mufakat_cli.errors`. Each has an exit code:
 
     ClusterError            exit 1: the command failed
+        AccessDenied        exit 1: a node rejects the command's token or its TLS settings
         UsageError          exit 2: invalid arguments, for example an unknown node
         Conflict            exit 3: a port in use, another cluster, a partly running cluster
         NoCluster           exit 4: no cluster is up
@@ -22,7 +23,7 @@ from mufakat_cli.errors import CommandFailed as ClusterError
 from mufakat_cli.errors import Conflict, NoCluster
 
 __all__ = [
-    "ClusterError", "Conflict", "NoCluster", "UsageError",
+    "AccessDenied", "ClusterError", "Conflict", "NoCluster", "UsageError",
     "as_usage_error", "format_os_error", "reason", "tls_reason", "unreadable",
 ]  # fmt: skip
 
@@ -41,6 +42,10 @@ _ADVICE = {
     errno.ENFILE: "Raise the limit of open files (`ulimit -n`)",
     errno.EIO: "Check the disk for errors (`dmesg`)",
 }
+
+
+class AccessDenied(ClusterError):
+    """A retry with the same credentials would fail too."""
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from mufakat_cli.reports import NodeReport
 from mufakat_server.common.settings.parsers import Address, join_address
 
 from .access import NO_RESPONSE, PUBLIC, TLS_FAILED, Access, call
-from .errors import ClusterError, Conflict
+from .errors import AccessDenied, ClusterError, Conflict
 
 #: A node that does not respond within this time counts as unreachable.
 PROBE_TIMEOUT_SECONDS = 2.0
@@ -25,6 +25,10 @@ SLOW_PROBE_TIMEOUT_SECONDS = 20.0
 
 #: If a node responds with one of these statuses, the request is retried on the next node.
 RETRY_STATUSES = frozenset({NO_RESPONSE, TLS_FAILED, 429, 502, 503, 504})
+
+
+class Denial(str):
+    """The error text for a node that responds, but rejects the command's token or its TLS settings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,13 +69,13 @@ class NodeClient:
         if status == NO_RESPONSE:
             return "does not answer"
         if status == TLS_FAILED:
-            return f"runs, but {answer['detail']}"
+            return Denial(f"runs, but {answer['detail']}")
         if status == 400 and "HTTPS" in str(answer.get("detail")):
-            return "requires TLS: use https://, and set MUFAKAT_TLS_CA for a private CA"
+            return Denial("requires TLS: use https://, and set MUFAKAT_TLS_CA for a private CA")
         if status in (401, 403) and not self.access.token:
-            return "needs an admin token: set MUFAKAT_TOKEN"
+            return Denial("needs an admin token: set MUFAKAT_TOKEN")
         if status in (401, 403):
-            return "rejects the admin token of this cluster"
+            return Denial("rejects the admin token of this cluster")
         if status != 200 or "groups" not in answer:
             return f"returns {status} for /status: it is another program, or another version of mufakat"
         try:
@@ -126,7 +130,8 @@ def first_response(
         named = ", ".join(map(str, clients))
         silence = f"None of {named or 'its nodes'} responds. `mufakat status` shows the running nodes."
         raise ClusterError(tls_failure or silence)
-    raise ClusterError(str(answer.get("detail") or f"A node returned status {status}. Its log may show why."))
+    kind = AccessDenied if status in (401, 403) else ClusterError
+    raise kind(str(answer.get("detail") or f"A node returned status {status}. Its log may show why."))
 
 
 def of_cluster(id: str | None) -> str:

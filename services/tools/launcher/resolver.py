@@ -22,9 +22,9 @@ from mufakat_server.common.hosts import is_loopback, split_authority
 from mufakat_server.common.settings.parsers import Address, join_address, parse_cluster
 
 from .access import access_to, address_of
-from .errors import ClusterError, as_usage_error
+from .errors import AccessDenied, ClusterError, as_usage_error
 from .home import Home
-from .node_client import NodeClient, fetch_statuses
+from .node_client import Denial, NodeClient, fetch_statuses
 
 #: A node that does not respond within this time is left out. Names and TLS make a first request slow.
 SURVEY_SECONDS = 5.0
@@ -86,11 +86,13 @@ def clients_at(text: str, environ: Mapping[str, str]) -> list[NodeClient]:
 
 
 def reach(remote: Sequence[NodeClient]) -> list[Reached]:
-    """Returns the nodes that respond. Raises ClusterError if none does."""
+    """Returns the nodes that respond. Raises ClusterError if none does, or AccessDenied if waiting cannot help."""
     statuses = fetch_statuses({each: each for each in remote})
     if reached := _with_responding([], statuses):
         return reached
     problems = "; ".join(f"{client} {problem}" for client, problem in statuses.items())
+    if any(isinstance(each, Denial) for each in statuses.values()):
+        raise AccessDenied(f"No node accepts this command: {problems}.")
     raise ClusterError(f"No node can be reached: {problems}.")
 
 

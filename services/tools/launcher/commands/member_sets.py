@@ -10,16 +10,20 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from mufakat_cli.cluster_view import ClusterView, NodeView
 from mufakat_cli.reports import latest_reports
+from mufakat_server.common.hosts import ip_address, is_localhost
 from mufakat_server.common.settings.parsers import join_address, parse_cluster
 
 from ..errors import ClusterError, UsageError, as_usage_error
 from ..inspection.waiting import SLOW_POLL_SECONDS, poll
-from ..node_client import NodeClient, fetch_statuses, first_response
+from ..node_client import Denial, NodeClient, fetch_statuses, first_response
 from ..printing import echo
 from ..resolver import clients_at
 
 #: Time that the members get to become ready. It covers an election.
 READY_SECONDS_MAX = 10.0
+#: The same while a host name does not lead to its member. The DNS of Kubernetes caches the old address of a replaced
+#: pod for 30 s, and each request to that address may last until its timeout.
+LOOKUP_SECONDS_MAX = 60.0
 
 
 def set_members(lists: Sequence[str], environ: Mapping[str, str], *, is_forced: bool) -> None:
@@ -29,12 +33,13 @@ def set_members(lists: Sequence[str], environ: Mapping[str, str], *, is_forced: 
     if not all(wanted):
         raise UsageError("A list of nodes is empty. Write it as node1=HOST:PORT,node2=HOST:PORT.")
     clients = [{id: clients_at(join_address(*at), environ)[0] for id, at in each.items()} for each in wanted]
-    for _ in poll(READY_SECONDS_MAX, pause_seconds=SLOW_POLL_SECONDS):
+    for waited in poll(LOOKUP_SECONDS_MAX, pause_seconds=SLOW_POLL_SECONDS):
         views = [_fetch_view(each) for each in clients]
         if any(len({one.hosted for one in each.reports.values()}) > 1 for each in views):
             raise UsageError("The nodes of a list host different groups. Give each kind of node its own list.")
         problems = [problem for each in views for problem in _problems(each)]
-        if not problems:
+        may_be_stale = not is_forced and any(map(_has_silent_name, views, clients, strict=True))
+        if not problems or any(map(_is_denied, views)) or (waited >= READY_SECONDS_MAX and not may_be_stale):
             break
     if problems and not is_forced:
         raise ClusterError(
@@ -61,12 +66,29 @@ def _fetch_view(wanted: Mapping[str, NodeClient]) -> ClusterView[NodeView]:
     return ClusterView.of(statuses)
 
 
-def _problems(view: ClusterView[NodeView]) -> Iterator[str]:
-    """Yields why a voter or an initial member is not ready. An added learner may not have started yet."""
+def _needed(view: ClusterView[NodeView]) -> Iterator[NodeView]:
+    """Yields the voters and the initial members. An added learner may not have started yet."""
     initial = {id for report in view.reports.values() for id in report.initial_members}
     for node in view.nodes:
-        if node.memberships and "voter" not in node.memberships.values() and node.id not in initial:
-            continue
+        if not node.memberships or "voter" in node.memberships.values() or node.id in initial:
+            yield node
+
+
+def _has_silent_name(view: ClusterView[NodeView], wanted: Mapping[str, NodeClient]) -> bool:
+    """Returns True if a needed node has sent no status, and its address comes from DNS."""
+    hosts = [wanted[node.id].address[0] for node in _needed(view) if not node.report]
+    return any(ip_address(host) is None and not is_localhost(host) for host in hosts)
+
+
+def _is_denied(view: ClusterView[NodeView]) -> bool:
+    """Returns True if all responding nodes reject the credentials. A single rejection proves nothing, because an old
+    address may lead to another cluster."""
+    return not view.reports and any(isinstance(node.status, Denial) for node in view.nodes)
+
+
+def _problems(view: ClusterView[NodeView]) -> Iterator[str]:
+    """Yields why a needed node is not ready."""
+    for node in _needed(view):
         if isinstance(node.status, str):
             yield f"{node.id} {node.status}."
         elif node.status.not_ready:

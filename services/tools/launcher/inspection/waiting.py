@@ -11,9 +11,9 @@ from mufakat_server.services.server.reading_progress import READING, REPORT_SECO
 
 from ..access import NO_RESPONSE
 from ..backends.backend import STOP_GRACE_SECONDS, Backend
-from ..errors import ClusterError
+from ..errors import AccessDenied, ClusterError
 from ..logs.view import LogLine, LogView
-from ..node_client import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS
+from ..node_client import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS, Denial
 from ..printing import ProgressLine
 from ..topology import Node
 from .local_view import LocalNode, LocalView, cluster_view_of
@@ -130,7 +130,7 @@ def _wait(
     """Polls until `look(view, elapsed seconds)` returns no reason to wait. Returns the seconds and the last view.
 
     Fails after `timeout_seconds` if given, and otherwise after `stuck_seconds` without progress of any node.
-    Fails at once if it waits for a node that is frozen or partitioned.
+    Fails at once if it waits for a node that is frozen or partitioned, and early if one rejects the credentials.
     `count` and `goal` are for messages, as in "2 of 3 nodes ready".
     """
     progress = StartupProgress()
@@ -147,6 +147,10 @@ def _wait(
             members = [member for member in view.nodes if member.id in waiting]
             if faults := [f"{each.id} {each.describe_absence()}." for each in members if each.fault]:
                 raise ClusterError(f"Not all nodes are {goal}. {' '.join(faults)}")
+            denials = [f"{each.id} {each.status}." for each in members if isinstance(each.status, Denial)]
+            # A node needs a moment to notice a changed token file or certificate.
+            if denials and waited >= BLOCKED_SECONDS_MAX:
+                raise AccessDenied(f"{' '.join(denials)} If the settings have changed, run `mufakat restart`.")
             silent = [each for each in members if not each.report and each.node in backend.topology.nodes]
             if ended := [each.node for each in silent if not each.process.is_running]:
                 check_running(backend, ended)

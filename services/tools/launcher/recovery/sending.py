@@ -23,7 +23,7 @@ from mufakat_server.raft.core.quorum import quorum_size
 from mufakat_server.raft.storage.backup import Backup
 from mufakat_server.services.tools.offline.restore import first_index
 
-from ..errors import ClusterError, Conflict
+from ..errors import AccessDenied, ClusterError, Conflict
 from ..inspection.waiting import SLOW_POLL_SECONDS, poll
 from ..node_client import NodeClient, fetch_statuses
 from ..printing import ProgressLine, echo
@@ -115,6 +115,9 @@ def _wait_for_members(
                 problem = _undo(stranded)
             except Conflict:
                 raise
+            except AccessDenied as error:
+                problem = str(error)
+                break
             except ClusterError as error:
                 problem = str(error)
             line.update(f"Waiting. {problem}")
@@ -150,6 +153,8 @@ def _undo(stranded: Sequence[tuple[str, Reached]]) -> str:
     id, state = node.report.id, node.report.groups[group]
     try:
         node.client.ask("/admin/restore/undo", {"group": group, "life": state.life, "index": state.last_index})
+    except AccessDenied:
+        raise
     except ClusterError as error:
         places = ", ".join(f"`{name}` on {each.report.id}" for name, each in stranded)
         raise ClusterError(
