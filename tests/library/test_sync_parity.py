@@ -52,8 +52,8 @@ def test_shared_types_can_be_imported_from_both_apis(name):
 
 @pytest.mark.long
 def test_public_modules_need_no_import_of_their_own():
-    """Programs use `mufakat.workers.Worker` after a plain `import mufakat`."""
-    modules = ["backoff", "caches", "client", "errors", "locks", "messages", "queues", "workers"]
+    """Programs use `mufakat.queues.Worker` after a plain `import mufakat`."""
+    modules = ["backoff", "caches", "client", "errors", "locks", "messages", "queues"]
     program = f"import mufakat; print(*(getattr(mufakat, name).__name__ for name in {modules}))"
     found = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
 

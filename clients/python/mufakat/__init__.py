@@ -36,9 +36,8 @@ if TYPE_CHECKING:
     from .moves import Move
     from .outcomes import Outcome, Reject, Snooze
     from .queue_admin import DeadLetter, DeadLetters, GroupLimits
-    from .queues import Queue, Queues
+    from .queues import Queue, Queues, Worker
     from .schedules import Schedule
-    from .workers import Worker
 
     #: The version that `mufakat --version` prints.
     __version__: str
@@ -99,9 +98,8 @@ _NAMES = {
     "moves": "Move",
     "outcomes": "Outcome Reject Snooze",
     "queue_admin": "DeadLetter DeadLetters GroupLimits",
-    "queues": "Queue Queues",
+    "queues": "Queue Queues Worker",
     "schedules": "Schedule",
-    "workers": "Worker",
 }
 _MODULES = {name: module for module, names in _NAMES.items() for name in names.split()}
 

@@ -11,9 +11,7 @@ import msgspec
 from ._caching.cached_call import CachedCall, note_write
 from ._caching.call_keys import CallKeys
 from ._caching.call_tags import Invalidation
-from ._caching.filling import LEASE_SECONDS_MAX as LEASE_SECONDS_MAX
-from ._caching.filling import Filling
-from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
+from ._caching.filling import LEASE_SECONDS_MAX, Filling
 from ._caching.results import result_type_of
 from ._client.base import ClientBase
 from ._connection.subscription import Subscription

@@ -25,10 +25,7 @@ from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .messages import RETRY, Consumer, Draft, Message, Source
 from .moves import Moving
-from .queue_admin import PAGE_MAX as PAGE_MAX
-from .queue_admin import Administering
-from .queue_admin import DeadLetter as DeadLetter
-from .queue_admin import DeadLetters as DeadLetters
+from .queue_admin import Administering, DeadLetters
 from .schedules import Scheduling
 
 #: How long a `dedup_id` blocks duplicates: until the message is done, while it waits, or for the `dedup_window`.

@@ -1,3 +1,0 @@
-"""Re-exports `Worker` for programs that import it from this module."""
-
-from .queues import Worker as Worker
