@@ -14,6 +14,7 @@ from mufakat_server.common.yielding import in_slices
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.ranking import Cursor, first_after, format_cursor, parse_cursor
 
+from .admission.capacity import unset_max_bytes
 from .answers import ActivityPage, ActivityRow, Listed, QueueState, Totals
 from .inspection import queries
 from .replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
@@ -74,8 +75,8 @@ async def page_of(call: Call[QueueMachine], query: ListQuery) -> Listed:
     first = await first_after(after, sort_keys, query.limit + 1)
     shown = _limit_size(store, first[: query.limit])
     node = call.node()
-    group = queries.Shown.under(node.machine.limits, node.machine.version)
-    rows = queries.rows(store, [name for _, name in shown], node.cluster_time_ms(), group)
+    max_bytes = unset_max_bytes(node.machine.limits, store.version)
+    rows = queries.rows(store, [name for _, name in shown], node.cluster_time_ms(), max_bytes)
     last = shown[-1] if len(first) > len(shown) else None
     return Listed(
         queues=[row async for row in in_slices(msgspec.convert(row, QueueState) for row in rows)],

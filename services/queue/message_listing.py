@@ -70,10 +70,9 @@ async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked |
         state = query.state if query.msg_id is None else None
         return NotPeeked(detail=describe_missing(name), queue=name, state=state, messages=[])
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
-    version = call.node().machine.version
 
     def find(message_id: str) -> FindResult | None:
-        found = queries.find(store, bodies.message_id_of(message_id), now_ms, wall_ms=wall_ms, version=version)
+        found = queries.find(store, bodies.message_id_of(message_id), now_ms, wall_ms=wall_ms)
         if found is None or (query.queue is not UNSET and found["queue"] != name):
             return None
         message = found["messages"][0]
@@ -87,7 +86,7 @@ async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked |
     found, in_reasons = find(query.search), bool(query.search)
     page = queries.peek(
         store, name, query.state, query.limit, now_ms, after, text,
-        wall_ms=wall_ms, version=version, group=group, source=source, in_reasons=in_reasons,
+        wall_ms=wall_ms, group=group, source=source, in_reasons=in_reasons,
     )  # fmt: skip
     await _load(call, page)
     page = queries.matching(page, query.limit, text, in_reasons=in_reasons)

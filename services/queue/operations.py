@@ -27,6 +27,7 @@ from mufakat_server.services.base.api.operation import (
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 
 from . import GROUP, bodies, listing, message_listing
+from .admission.capacity import unset_max_bytes
 from .answers import (
     Acknowledged,
     AcknowledgedMany,
@@ -387,8 +388,8 @@ async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats | Gr
     node = call.node()
     if group:
         return stats_of(machine.store, body.queue, group, node.cluster_time_ms())
-    shown = queries.Shown.under(machine.limits, node.machine.version)
-    described = queries.describe(machine.store, body.queue, node.cluster_time_ms(), shown)
+    max_bytes = unset_max_bytes(machine.limits, machine.store.version)
+    described = queries.describe(machine.store, body.queue, node.cluster_time_ms(), max_bytes)
     version = settings_version(machine.store.queues.get(body.queue))
     return msgspec.convert({**described, "mark": mark_of(machine.store), "settings_version": version}, Stats)
 

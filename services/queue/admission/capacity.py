@@ -27,7 +27,6 @@ from ..delivery.views import exception_bytes
 from ..replicated.commands import ReportDisk
 from ..replicated.expiry import choose_idle
 from ..replicated.limits import (
-    BYTES_DEFAULT,
     EXCEPTION_BYTES_MAX,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
@@ -294,8 +293,6 @@ def report_disk(context: ApplyContext, command: ReportDisk) -> CommandResult:
 
 def unset_max_bytes(limits: Limits, version: int) -> int:
     """Returns the size that a queue without its own `max_bytes` can reach."""
-    if version < DISK_LIMIT_SINCE:
-        return BYTES_DEFAULT
     return min(limits.value("disk_bytes_max", version), limits.value("bytes_max", version))
 
 

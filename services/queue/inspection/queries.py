@@ -17,10 +17,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from mufakat_server.raft.payload_refs import PayloadRef
-from mufakat_server.services.base.replicated.limits import Limits
-from mufakat_server.services.base.replicated.versions import KNOWN
 
-from ..admission.capacity import unset_max_bytes
 from ..admission.dead_letters import fullest
 from ..delivery import group_views, views
 from ..delivery.views import HELD_UP, LimitName
@@ -49,31 +46,18 @@ STATES: tuple[StateName, ...] = ("ready", "delayed", "in_flight", "dead")
 _CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
 
 
-class Shown(NamedTuple):
-    """The parts of a queue's description that depend on the Raft group."""
+def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_DEFAULT) -> DescribeResult:
+    """Returns the counts, sizes, counters and settings of a queue. An unknown queue is reported as empty.
 
-    #: For a queue that has no such setting of its own.
-    max_bytes: int
-    #: The log version.
-    version: int
-
-    @classmethod
-    def under(cls, limits: Limits, version: int) -> Shown:
-        return cls(unset_max_bytes(limits, version), version)
-
-
-NEWEST = Shown(BYTES_DEFAULT, KNOWN)
-
-
-def describe(store: QueueStore, name: str, now_ms: int, shown: Shown = NEWEST) -> DescribeResult:
-    """Returns the counts, sizes, counters and settings of a queue. An unknown queue is reported as empty."""
+    `max_bytes` is shown for a queue that has no such setting of its own.
+    """
     queue = store.queues.get(name)
-    described = _described(store, Queue(name) if queue is None else queue, now_ms, shown)
+    described = _described(store, Queue(name) if queue is None else queue, now_ms, max_bytes)
     return {"exists": queue is not None, **described}
 
 
-def rows(store: QueueStore, names: Iterable[str], now_ms: int, shown: Shown) -> Iterator[QueueResult]:
-    return (_described(store, store.queues[name], now_ms, shown) for name in names if name in store.queues)
+def rows(store: QueueStore, names: Iterable[str], now_ms: int, max_bytes: int) -> Iterator[QueueResult]:
+    return (_described(store, store.queues[name], now_ms, max_bytes) for name in names if name in store.queues)
 
 
 def deliverable(store: QueueStore, name: str) -> int:
@@ -162,8 +146,8 @@ def _oldest_ready(store: QueueStore, queue: Queue) -> Message | None:
     return min((store.messages[head] for head in sorted(heads)), key=attrgetter("ready_ms"))
 
 
-def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> QueueResult:
-    counters, dead_usage = queue.counters, fullest(store, queue, shown.version)
+def _described(store: QueueStore, queue: Queue, now_ms: int, max_bytes: int) -> QueueResult:
+    counters, dead_usage = queue.counters, fullest(store, queue, store.version)
     limits = views.limit_counts(queue, now_ms)
     snoozed = None if queue.snoozes is None else queue.snoozes.longest(now_ms)
     return {
@@ -183,7 +167,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
         "exceptions": limits.exceptions,
         "groups_waiting_for_rate": limits.waiting_for_rate,
         "bytes": queue.shown_bytes,
-        "rate_bytes": queue.rate_bytes(shown.version),
+        "rate_bytes": queue.rate_bytes(store.version),
         "dead_bytes": queue.dead_bytes,
         "dead_fullness": 0.0 if dead_usage is None else dead_usage.ratio,
         "enqueued_total": counters.enqueued,
@@ -196,19 +180,19 @@ def _described(store: QueueStore, queue: Queue, now_ms: int, shown: Shown) -> Qu
         "purged_total": counters.purged,
         "moved_total": counters.moved,
         "skipped_runs_total": counters.skipped_runs,
-        "settings": _settings(queue.settings, shown),
+        "settings": _settings(queue.settings, max_bytes, store.version),
     }
 
 
-def _settings(settings: QueueSettings, shown: Shown) -> SettingsResult:
+def _settings(settings: QueueSettings, max_bytes: int, version: int) -> SettingsResult:
     """Returns the settings with the names and units of `/queue/config`."""
     backs_off = not settings.is_set("retry_ms")
-    dead = settings.dead_limits(shown.version)
+    dead = settings.dead_limits(version)
     return {
         "visibility": settings.visibility_ms / 1000,
         "max_deliveries": settings.max_deliveries,
         "max_messages": settings.max_messages,
-        "max_bytes": settings.max_bytes if settings.has_max_bytes else shown.max_bytes,
+        "max_bytes": settings.max_bytes if settings.has_max_bytes else max_bytes,
         "message_ttl": settings.message_ttl_ms / 1000 or None,
         "paused": settings.paused,
         "max_dead": dead.count_max,
@@ -265,7 +249,6 @@ def peek(
     contains: str = "",
     *,
     wall_ms: int,
-    version: int = KNOWN,
     group: str = "",
     source: str = "",
     in_reasons: bool = False,
@@ -292,7 +275,7 @@ def peek(
         message = store.messages.get(cursor.msg_id)
         if group and message is not None and (message.group != group or STATES[message.state] != state):
             continue
-        if message is not None and not _is_expired(store, message, now_ms, version):
+        if message is not None and not _is_expired(store, message, now_ms):
             details = message.details or NO_DETAILS
             if source not in ("", details.source):
                 continue
@@ -303,7 +286,7 @@ def peek(
                 in_reasons and details.failure is not None and contains in details.failure.text
             ):
                 continue
-            messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms, version))
+            messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms))
             cursors.append(cursor)
     if unchecked:
         page["cursors"] = [each.as_text(state) for each in cursors]
@@ -325,18 +308,18 @@ def matching(page: PeekResult, limit: int, contains: str, *, in_reasons: bool = 
     return {"messages": [message for message, _ in found[:limit]], "next": cursor}
 
 
-def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int, version: int = KNOWN) -> FindResult | None:
+def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> FindResult | None:
     """Looks up a message in all queues and states. Returns it as a page like that of `peek`, or None if not found."""
     message = store.messages.get(message_id)
-    if message is None or store.is_leftover(message_id, message) or _is_expired(store, message, now_ms, version):
+    if message is None or store.is_leftover(message_id, message) or _is_expired(store, message, now_ms):
         return None
-    shown = [_peeked(store, message_id, message, now_ms, wall_ms, version)]
+    shown = [_peeked(store, message_id, message, now_ms, wall_ms)]
     return {"queue": message.queue, "state": STATES[message.state], "messages": shown, "next": None}
 
 
-def _is_expired(store: QueueStore, message: Message, now_ms: int, version: int) -> bool:
+def _is_expired(store: QueueStore, message: Message, now_ms: int) -> bool:
     """Returns True if the message has expired, although it has not been removed yet."""
-    expires_ms = store.queues[message.queue].expires_ms(message, version)
+    expires_ms = store.queues[message.queue].expires_ms(message, store.version)
     return message.state != IN_FLIGHT and 0 < expires_ms <= now_ms
 
 
@@ -373,12 +356,10 @@ def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:
     return iter_sorted(above)
 
 
-def _peeked(
-    store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int, version: int
-) -> MessageResult:
+def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int) -> MessageResult:
     due_in_ms = message.due_ms - (DATED_MS + wall_ms if message.due_ms > DATED_MS else now_ms)
     queue, consumer = store.queues[message.queue], message.consumer
-    expires_ms = queue.expires_ms(message, version)
+    expires_ms = queue.expires_ms(message, store.version)
     running_s = _seconds_since(queue.running.get(message_id), now_ms)
     shown: MessageResult = {
         "msg_id": str(message_id),

@@ -51,7 +51,10 @@ async def carry_out_moves(context: NodeContext, node: Replica[QueueMachine]) -> 
 
 
 def shortened(store: QueueStore, step: Step) -> Step:
-    """Keeps a step from reaching a blocked message group. A move without a scope would end there too early."""
+    """Keeps a step from reaching a blocked message group. A move without a scope would end there too early.
+
+    Such a move began before log version `SCOPE_SINCE`. Stored data or a backup may still contain one.
+    """
     move = store.moves.get(step.move_id)
     queue = None if move is None or move.has_scope else store.queues.get(move.said.queue)
     if queue is None or not queue.held_up or not (queue.in_flight or queue.delayed):

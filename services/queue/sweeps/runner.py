@@ -60,7 +60,10 @@ async def run_sweep(
 
 
 async def wait_old_deletes(call: Call[QueueMachine], name: str) -> None:
-    """Waits for the deletes of a queue that have no scope. Their last step would erase the settings of the queue."""
+    """Waits for the deletes of a queue that have no scope. Their last step would erase the settings of the queue.
+
+    Such a delete began before log version `SWEEP_SCOPE_SINCE`. Stored data or a backup may still contain one.
+    """
     for sweep in store_of(call.node()).sweeps.of(name):
         if isinstance(sweep.next_step, Delete) and not sweep.has_scope:
             await _wait_earlier(call, sweep)
