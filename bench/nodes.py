@@ -75,8 +75,8 @@ class Nodes:
             "MUFAKAT_DATA_DIR": str(self.home / id),
             "MUFAKAT_LISTEN_HOST": host,
             "MUFAKAT_PEER_LISTEN_HOST": host,
-            # The host may be in a private network namespace. With the underscore, the previous release starts too.
-            "_MUFAKAT_ALLOW_ANONYMOUS": "true",
+            # The host may be in a private network namespace.
+            "MUFAKAT_ALLOW_ANONYMOUS": "true",
             **self._environ,
         }
         if self._redis_ports:

@@ -34,8 +34,7 @@ x-environment: &environment
   MUFAKAT_AUTH_TOKENS: ${MUFAKAT_AUTH_TOKENS:-}
   MUFAKAT_ALLOWED_HOSTS: ${MUFAKAT_ALLOWED_HOSTS:-}
   MUFAKAT_CLUSTER_ID: ${MUFAKAT_CLUSTER_ID:-}
-  # Without MUFAKAT_CLUSTER_ID, the first node creates a random id in this file. The names of newer settings begin
-  # with an underscore, because older images reject unknown MUFAKAT_ variables.
+  # Without MUFAKAT_CLUSTER_ID, the first node creates a random id in this file.
   _MUFAKAT_CLUSTER_ID_FILE: /var/lib/mufakat-shared/cluster-id
   # Without MUFAKAT_CLUSTER_SECRET, the first node creates a random secret in this file.
   _MUFAKAT_SHARED_SECRET_FILE: /var/lib/mufakat-shared/cluster-secret

@@ -36,8 +36,8 @@ COMMAND_VARIABLES = frozenset(
     }
 )
 
-#: The compose files and the Kubernetes manifests of the previous release put an underscore before these settings.
-#: Today's files do too, because they may run that release's image, which rejects a name that it does not know.
+#: The compose files and the Kubernetes manifests put an underscore before these settings, as those of 0.5.0 do. The
+#: name without the underscore has priority.
 COMPOSE_NAMES = {
     f"MUFAKAT_{name}": f"_MUFAKAT_{name}"
     for name in (
@@ -56,7 +56,7 @@ COMPOSE_NAMES = {
 SINGLE_HOST_VARIABLE = "_MUFAKAT_SINGLE_HOST"
 
 #: The file with the generated secret of a cluster that has no MUFAKAT_CLUSTER_SECRET. Only the single-host compose
-#: files set it. The previous release would reject a name with CLUSTER_SECRET as a misspelling.
+#: files set it.
 SHARED_SECRET_VARIABLE = "_MUFAKAT_SHARED_SECRET_FILE"
 
 #: Prefixes of the variables that set the host ports of a node's container. They are not node settings either.

@@ -22,7 +22,7 @@ REFUSED_NOT_LEADING = "not_leading"
 REFUSED_OVERLOADED = "overloaded"
 REFUSED_RESERVED = "reserved"
 #: Not a rejection: the leader may hold back some of the commands. Command `n` of batch `b` continues as batch
-#: `b + 1 + n`, and gets its own reply. Only groups of log version 9 or later use this.
+#: `b + 1 + n`, and gets its own reply.
 SPLIT = "split"
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from tests.browser.tools import edit_bodies, press, reject
+from tests.browser.tools import press, reject
 from tests.cluster.tools import ask, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -182,19 +182,6 @@ def test_replaced_schedule_is_not_deleted(page, port):
 
     expect(dialog.get_by_role("alert")).to_contain_text("The schedule was replaced")
     assert ask(port, "/queue/unschedule", {"name": "act-replaced"})[1]["deleted"]
-
-
-def test_precondition_that_an_older_node_omits_is_not_dropped(page, port):
-    kept = send(port, "act-older", "x")
-    edit_bodies(page, lambda body: [body.pop(name, None) for name in ("mark", "settings_version")])
-    page.goto("/#/queues?queue=act-older")
-
-    for name in ("Purge ready", "Delete queue", "Pause queue"):
-        confirm(dialog := open_dialog(page, name))
-        expect(dialog.get_by_role("alert")).to_contain_text("Finish the upgrade first.")
-        page.keyboard.press("Escape")
-
-    assert (ids_of(port, "act-older"), stats(port, "act-older")["settings"]["paused"]) == (kept, False)
 
 
 def test_ticks_cursor_and_status_end_with_their_query(page, port):

@@ -22,8 +22,6 @@ def test_containers_allow_partitions_by_default_only_on_loopback(tmp_path, topol
         written = container_environ(tmp_path, topology, node_id, environ)
 
         assert expected == load_settings(written).allow_partitions, environ
-        # An older image would reject this name.
-        assert PARTITIONS_VARIABLE not in written
 
 
 @pytest.mark.parametrize(("stored", "expected"), [({}, True), ({PARTITIONS_VARIABLE: "false"}, False)])

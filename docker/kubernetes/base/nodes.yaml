@@ -135,8 +135,7 @@ spec:
                   name: mufakat-settings
                   key: MUFAKAT_ALLOWED_HOSTS
                   optional: true
-            # If the first three pods lose their volumes, the data of these prevents a new, empty cluster. The names
-            # begin with an underscore, because older images reject unknown settings.
+            # If the first three pods lose their volumes, the data of these prevents a new, empty cluster.
             - name: _MUFAKAT_ADDED_NODES
               value: "$(SET)-3=$(SET)-3.$(PEERS).$(NAMESPACE).svc:8000,\
                 $(SET)-4=$(SET)-4.$(PEERS).$(NAMESPACE).svc:8000"

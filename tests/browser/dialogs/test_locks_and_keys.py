@@ -8,7 +8,7 @@ import pytest
 import redis
 from playwright.sync_api import expect
 
-from tests.browser.tools import check_on_all_screens, edit_bodies, error_of, press, replace_responses
+from tests.browser.tools import check_on_all_screens, error_of, press, replace_responses
 from tests.cluster.tools import Cluster, ask
 from tests.redis_clients.work import redis_ports
 
@@ -39,18 +39,6 @@ def test_forced_release_is_refused_if_the_lock_has_a_new_owner(page, site):
     expect(dialog.get_by_role("button", name="Force release")).to_be_disabled()
     assert ["second"] == [each["owner"] for each in ask(port, "/lock/status?key=handed-over")[1]["holders"]]
     check_on_all_screens(page)
-
-
-def test_forced_release_is_not_sent_without_the_token_that_an_older_node_omits(page, site):
-    port = site.port("node1")
-    ask(port, "/lock/acquire", {"key": "older", "client_id": "first", "ttl": 60})
-    edit_bodies(page, lambda body: body.pop("highest_token", None))
-    page.goto("/#/locks?key=older")
-
-    press(page, "Force release")
-
-    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("Finish the upgrade first.")
-    assert ask(port, "/lock/release", {"key": "older", "client_id": "first"})[1]["ok"]
 
 
 @pytest.mark.parametrize("offset", [100, 9 * 8 << 20], ids=["small", "9 MiB"])

@@ -6,7 +6,7 @@ import { Problem, useAnswer } from "../shared/components.js";
 import { count, plural } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { toChanged } from "./links.js";
-import { OLD_MARK, Subject } from "./plans.js";
+import { REFUSED_MARK, Subject } from "./plans.js";
 
 /** The number of sources that are listed. Each message also links to its source. */
 const SOURCES_MAX = 10;
@@ -63,7 +63,7 @@ function movePlan({ queue, group, source }, { ready, mark }) {
         all pages.`}</p>
       <p>Messages that arrive from now on stay.</p>`,
     requests: [{ operation: "queue.move", body: { queue, group, source, as_of: mark } }],
-    refusals: { changed: OLD_MARK, under_way: "Another move from this queue is running. Nothing was changed. Try again after its end." },
+    refusals: { changed: REFUSED_MARK, under_way: "Another move from this queue is running. Nothing was changed. Try again after its end." },
     run: async (send) => {
       const begun = await send();
       return begun.count ? `At most ${plural(begun.count, "message")} on the way back.` : "No message was left to send back.";

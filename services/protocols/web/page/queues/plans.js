@@ -3,8 +3,8 @@
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { Name } from "../shared/names.js";
 
-/** The cluster refuses a mark that it gave out before its upgrade ended. */
-export const OLD_MARK = "The cluster cannot tell which messages this dialog has counted. Nothing was changed. Finish any upgrade, and try again.";
+/** The cluster refuses a mark that does not fit its state. */
+export const REFUSED_MARK = "The cluster cannot tell which messages this dialog has counted. Nothing was changed. Close the dialog, and try again.";
 
 /** Names a queue, or one of its message groups. */
 export function Subject({ queue, group }) {

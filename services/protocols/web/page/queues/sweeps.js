@@ -4,7 +4,7 @@ import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { useAnswer } from "../shared/components.js";
 import { count } from "../shared/format.js";
 import { Name } from "../shared/names.js";
-import { OLD_MARK } from "./plans.js";
+import { REFUSED_MARK } from "./plans.js";
 
 const POLL_MS = 300;
 /** Timeout of a purge, which waits for earlier redrives. */
@@ -19,7 +19,7 @@ export function sweepPlan(site, operation, body, report) {
   const wait = operation === "queue.purge" ? BLOCKING_SECONDS_MAX : 0;
   return {
     requests: [{ operation, body: { ...body, background: true }, wait }],
-    refusals: { changed: OLD_MARK },
+    refusals: { changed: REFUSED_MARK },
     progress: html`<${Sweeps} site=${site} queue=${body.queue} />`,
     run: async (send) => report(await finish(site, operation, body, await send())),
   };

@@ -15,8 +15,6 @@ import { Status } from "./scope.js";
 
 const permit = takeChangePermit();
 const Host = createContext();
-/** The fields that bind a request to what the page has read. JSON would silently omit one that is undefined. */
-const PRECONDITIONS = ["as_of", "if_version", "max_token"];
 
 /**
  * A button that changes something. `id` is a literal name that no other place in the source uses. The outcome appears
@@ -118,10 +116,7 @@ function binding(typed, setTyped, field) {
 
 /** Replaces the requests of a plan with functions that send a copy of them. */
 function freeze(site, { requests = [], ...plan }) {
-  // An older node does not report the value of a precondition.
-  const isUnbound = requests.some(({ body = {} }) => PRECONDITIONS.some((name) => name in body && body[name] === undefined));
-  const obstacle = isUnbound ? "This needs a newer release on all nodes. Finish the upgrade first." : plan.obstacle;
-  return { ...plan, obstacle, sends: requests.map((request) => sender(site, request)) };
+  return { ...plan, sends: requests.map((request) => sender(site, request)) };
 }
 
 /** After a temporary error, the user may try again. The idempotency key stays, so the request takes effect once. */
