@@ -88,7 +88,7 @@ def test_member_set_refuses_a_name_that_stays_silent(nodes):
     [
         (UNAUTHENTICATED, "", "needs an admin token: set MUFAKAT_TOKEN"),
         (UNAUTHENTICATED, "a-wrong-token", "rejects the admin token"),
-        ((400, {"detail": "This port requires HTTPS."}), "", "requires TLS"),
+        ((400, {"reason": "bad_request", "detail": "This port requires HTTPS."}), "", "requires TLS"),
         ((TLS_FAILED, {"detail": "its certificate is not trusted"}), "", "not trusted"),
     ],
     ids=["no token", "wrong token", "no TLS", "wrong CA"],
