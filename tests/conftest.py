@@ -42,7 +42,6 @@ def pytest_collectstart() -> None:
 
 def pytest_collection_finish() -> None:
     """Excludes the modules and the collected tests from garbage collection. Visiting them takes 0.4 s each time."""
-    gc.collect()
     gc.freeze()
     gc.set_threshold(*GARBAGE_THRESHOLDS)
     gc.enable()

@@ -27,10 +27,18 @@ SLOWEST = ("test_campaign.py", "test_requests.py", "test_entry_costs.py")
 
 _MODULE_MARKS = re.compile(r"^pytestmark = (.*(?:\n .*)*)", re.MULTILINE)
 
+#: The value of `--tier`, for marks that generate cases when a module is imported.
+selected_tier: str | None = None
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", choices=TIERS, help="run only the tests of this tier; see docs/internals/testing.md")
     parser.addoption("--no-empty-run", action="store_true", help="fail if all tests are skipped")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    global selected_tier
+    selected_tier = config.getoption("tier")
 
 
 def tier_of(marks: set[str]) -> int:

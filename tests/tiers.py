@@ -9,6 +9,7 @@ from importlib.util import find_spec
 
 import pytest
 
+from tests import selection
 from tests.services.over_stream import OverStream, over_http
 
 #: For a test that compares with a real Redis server.
@@ -35,7 +36,9 @@ STREAM_AT_NIGHT = pytest.mark.parametrize(
 def seeds(always: int, nightly: int) -> pytest.MarkDecorator:
     """Runs a test with one seed in `make test`, `always` seeds in `.ci/run`, and `nightly` more at night."""
     gate = [pytest.param(seed, marks=pytest.mark.long) for seed in range(1, always)]
-    further = [pytest.param(seed, marks=pytest.mark.nightly) for seed in range(always, always + nightly)]
+    # Each worker of the gate would collect thousands of these cases, only to drop them.
+    end = always if selection.selected_tier in ("main", "long") else always + nightly
+    further = [pytest.param(seed, marks=pytest.mark.nightly) for seed in range(always, end)]
     return pytest.mark.parametrize("seed", [0, *gate, *further])
 
 
