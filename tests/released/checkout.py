@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -12,15 +13,46 @@ from bench.node import Node
 from tests.cluster.tools import free_node_port, start_node
 
 ROOT = Path(__file__).parents[2]
+#: Has a folder for each commit. Compiling a release takes seconds, so all tests share its bytecode.
+SHARED = ROOT / "build" / "releases"
 
 
 def check_out(release: str, folder: Path, *only: Path) -> None:
-    """Extracts the release into a new folder. Skips the test if the clone lacks the commit."""
-    archive = subprocess.run(["git", "archive", release, *only], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
+    """Creates `folder` with the code of the release. Skips the test if the clone lacks the commit.
+
+    With `only`, the folder has its own copy of these paths. Otherwise it is a link to a shared copy, which the test
+    must not change.
+    """
+    command = ["git", "rev-parse", "--verify", f"{release}^{{commit}}"]
+    commit = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()
+    if not commit:
         pytest.skip(f"this clone does not have the commit {release}")
+    if only:
+        _extract(commit, folder, *only)
+    else:
+        folder.symlink_to(_shared_copy(commit))
+
+
+def _shared_copy(commit: str) -> Path:
+    """The rename is atomic, so no other worker and no later run finds an incomplete copy."""
+    copy = SHARED / commit
+    if not copy.exists():
+        SHARED.mkdir(parents=True, exist_ok=True)
+        with TemporaryDirectory(dir=SHARED) as temporary:
+            _extract(commit, new := Path(temporary, commit))
+            try:
+                new.rename(copy)
+            except OSError:
+                # Another worker may have been faster.
+                if not copy.exists():
+                    raise
+    return copy
+
+
+def _extract(commit: str, folder: Path, *only: Path) -> None:
+    archive = subprocess.check_output(["git", "archive", commit, *only], cwd=ROOT)
     folder.mkdir()
-    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder, check=True)
+    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
 
 
 def command_of(checkout: Path) -> tuple[str, ...]:
