@@ -3,6 +3,8 @@
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
+from itertools import takewhile
+from operator import eq
 from typing import Any
 
 import pytest
@@ -141,6 +143,24 @@ def check_entries(group: str, machine: ReplicatedMachine, log: Log, after: int, 
         assert entry.result == result, f"entry {index}: {entry.command and msgpack.decode(entry.command)!r:.500}"
 
 
+def shared_with_next(release: str, group: str, log: Log) -> int:
+    """Returns how many of the first entries the next release has recorded too, with the same results."""
+    if release == NEWEST:
+        return 0
+    later = log_of(RELEASES[RELEASES.index(release) + 1], group, log.name)
+    are_equal = map(eq, log.entries, later.entries, strict=False)
+    return sum(takewhile(bool, are_equal)) if later.begins == log.begins else 0
+
+
+def replay(machine: ReplicatedMachine, entries: list[Entry]) -> None:
+    for index, entry in enumerate(entries, 1):
+        context = ApplyContext(index, entry.time_ms)
+        if entry.command is None:
+            machine.advance(context)
+        else:
+            machine.apply(context, entry.command)
+
+
 def outcomes(log: Log, fields: dict[str, list[str]]) -> Iterator[str]:
     """Yields the names of the cases in a log: `OP reason` for a rejection, and `OP field` for each true field."""
     several, deduplicated = set(), set()
@@ -168,8 +188,11 @@ def outcomes(log: Log, fields: dict[str, list[str]]) -> Iterator[str]:
 def test_each_entry_has_the_recorded_result_and_state(release: str, name: str, group: str) -> None:
     """The state is compared byte for byte, because a node of that release must be able to read new snapshots."""
     log = log_of(release, group, name)
+    machine, shared = SERVICES[group].replicated(log.begins), shared_with_next(release, group, log)
+    # The case of the next release checks these entries.
+    replay(machine, log.entries[:shared])
 
-    check_entries(group, SERVICES[group].replicated(log.begins), log, 0, len(log.entries))
+    check_entries(group, machine, log, shared, len(log.entries))
 
 
 @each_group
@@ -194,8 +217,7 @@ def test_replicas_agree_after_an_upgrade_to_the_current_version(release: str, gr
     log = log_of(release, group, "rising")
     index = list(log.snapshots)[-3]
     replayed, restored, later = (SERVICES[group].replicated() for _ in range(3))
-    for number, entry in enumerate(log.entries[:index], 1):
-        apply(group, replayed, ApplyContext(number, entry.time_ms), entry.command, with_state=False)
+    replay(replayed, log.entries[:index])
     restored.restore(log.snapshots[index])
     for machine in (replayed, restored):
         machine.apply(ApplyContext(index + 1, log.entries[index].time_ms), encode_command(RaiseVersion(KNOWN)))
