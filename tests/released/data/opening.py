@@ -3,7 +3,7 @@
 import asyncio
 import json
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -13,11 +13,12 @@ import aiohttp
 from mufakat_server.services.compat.detection import mark_version0_logs
 from mufakat_server.services.simulation.world import World, captured_logs
 from tests.released.data.redis_data import replies
-from tests.released.data.store import STATE
+from tests.released.data.store import STATE, picture
 from tests.services.protocols.redis.tools import RedisClient
 
 ROOT = Path(__file__).parent
 REDIS_PORT = 6379
+PAGE_BYTES = 4096
 
 
 def unpacked(archive: Path, folder: Path) -> dict[str, Any]:
@@ -45,15 +46,43 @@ def opened(folder: Path, wall_us: int | None = None) -> World:
                 files.make_directory(there)
             else:
                 file = files.create(there)
-                content = path.read_bytes()
-                # Skip most of the zeros after the end of the log. Keep some, because the last record may end with
-                # zeros.
-                file.write(0, content[: len(content.rstrip(b"\0")) + 4096])
+                file.write(0, _without_padding(path.read_bytes()))
                 file.sync()
                 file.close()
         if not (folder / name / "PROCESS").exists():
             mark_version0_logs(data_dir, files=files)
     return world
+
+
+def _without_padding(content: bytes) -> bytes:
+    """Drops most of the zeros after the end of a log. Keeps a page, because the last record may end with zeros."""
+    end, zeros = len(content), bytes(2 * PAGE_BYTES)
+    while content.endswith(zeros, 0, end):
+        end -= PAGE_BYTES
+    return content[:end]
+
+
+def picture_of(world: World) -> dict[str, Any]:
+    """Returns all state that the API exposes. Its hundreds of requests share one connection."""
+    client = world.new_client()
+
+    def run(work: Coroutine[Any, Any, Any]) -> Any:
+        task = client.start(work, "picture")
+        assert world.loop.run_while(lambda: not task.done(), 60_000_000), "the node does not respond"
+        return task.result()
+
+    async def connect() -> aiohttp.ClientSession:
+        return aiohttp.ClientSession(world.url("n2"))
+
+    async def get(path: str, query: dict[str, Any]) -> Any:
+        async with session.get(path, params=query) as response:
+            return await response.json()
+
+    session = run(connect())
+    try:
+        return picture(lambda path, **query: run(get(path, query)))
+    finally:
+        run(session.close())
 
 
 def asked(

@@ -19,8 +19,8 @@ from mufakat_server.services.simulation.world import World, open_world
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import load_backup, write_group
 from tests.released import NEWEST, since
-from tests.released.data.opening import ROOT, asked, opened, redis_replies, running, unpacked, versions
-from tests.released.data.store import GROUPS, HOUR, NODES, TURNS, VARIANTS, picture
+from tests.released.data.opening import ROOT, asked, opened, picture_of, redis_replies, running, unpacked, versions
+from tests.released.data.store import GROUPS, HOUR, NODES, TURNS, VARIANTS
 from tests.tiers import long_unless
 
 STORED = sorted(ROOT.glob("*.tar.xz"))
@@ -197,7 +197,7 @@ def check_whole(folder: Path, state: dict[str, Any], nodes: Sequence[str]) -> No
         check_redis(world, state.get("redis", []))
         for queue, exceptions in state.get("exceptions", {}).items():
             assert list(differences(exceptions, asked(world, "/queue/exceptions", queue=queue))) == []
-        now = picture(lambda path, **query: asked(world, path, **query))
+        now = picture_of(world)
         then = {name: state[name] for name in now}
         if stored_version < NEW_DEFAULTS_SINCE <= version:
             apply_new_defaults(then)
