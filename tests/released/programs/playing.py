@@ -70,3 +70,8 @@ def play(program: ModuleType, shell: Shell) -> list[Line]:
     asyncio.run(_wait_settled(shell.addresses))
     program.program(shell)
     return shell.told.lines
+
+
+def play_by_name(name: str, shell: Shell) -> list[Line]:
+    """Like `play`, for another process, because a module cannot be pickled."""
+    return play(import_module(name), shell)

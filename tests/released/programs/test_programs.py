@@ -1,7 +1,6 @@
 """Tests that programs written against the last release get the same results from the current version."""
 
 import json
-import multiprocessing
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
@@ -22,7 +21,7 @@ from tests.cluster.tools import free_port_offset
 from tests.released import NEWEST
 from tests.released.programs import lists
 from tests.released.programs.corrected import CORRECTED
-from tests.released.programs.forked import Forked
+from tests.released.programs.forked import FORKS, popen, run_fork
 from tests.released.programs.playing import (
     FOLDER,
     folders_of,
@@ -30,6 +29,7 @@ from tests.released.programs.playing import (
     needs_only_a_loop,
     play,
     play_alone,
+    play_by_name,
     recording_of,
 )
 from tests.released.programs.shell import Shell
@@ -87,7 +87,7 @@ def test_async_program_gets_the_recorded_results(program: ModuleType) -> None:
 @pytest.fixture(scope="module")
 def make_shell(folder: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Shell]]:
     """The programs of one folder share a cluster, as they did during the recording."""
-    make = partial(Shell, tmp_path_factory.mktemp(folder), free_port_offset("combined"), Forked())
+    make = partial(Shell, tmp_path_factory.mktemp(folder), free_port_offset("combined"), run_fork)
     with make().cluster():
         yield make
 
@@ -95,17 +95,16 @@ def make_shell(folder: str, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 @pytest.mark.cluster
 @pytest.mark.parametrize(("folder", "program"), BESIDE_PROCESSES, scope="module")
 @pytest.mark.long
-def test_program_on_real_nodes_gets_recorded_results(program: ModuleType, make_shell: Callable[[], Shell]) -> None:
+def test_program_on_real_nodes_gets_recorded_results(
+    program: ModuleType, make_shell: Callable[[], Shell], monkeypatch: pytest.MonkeyPatch
+) -> None:
     if not hasattr(program, "Celery"):
+        monkeypatch.setattr("subprocess.Popen", popen)
         compare(program, play(program, make_shell()))
         return
     # Celery reconfigures logging. Its result consumer also outlives the program, and would log into later tests.
-    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+    with ProcessPoolExecutor(1, FORKS) as process:
         compare(program, process.submit(play_by_name, program.__name__, make_shell()).result())
-
-
-def play_by_name(name: str, shell: Shell) -> list[Line]:
-    return play(import_module(name), shell)
 
 
 @pytest.mark.long
