@@ -4,9 +4,11 @@ The source folder is the whole repository, so relative links work both on the si
 `include_patterns` selects the pages. The site loads nothing from other hosts.
 """
 
+import gc
 import re
 from html import escape
 from pathlib import Path
+from typing import Any
 
 from docutils import nodes
 from sphinx.application import Sphinx
@@ -14,6 +16,9 @@ from sphinx.application import Sphinx
 from mufakat_cli.version import RELEASE
 
 ROOT = Path(__file__).parent.parent
+
+# The build keeps millions of objects until its end, so frequent garbage collections would only cost time.
+gc.set_threshold(500_000)
 
 project = "Mufakat"
 version = release = RELEASE
@@ -59,6 +64,12 @@ def add_sidebar(app: Sphinx, page: str, source: list[str]) -> None:
         source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{listed}\n```\n"
 
 
+def collapse_sidebar(app: Sphinx, page: str, template: str, context: dict[str, Any], tree: object) -> None:
+    """The sidebar shows only titles. Without `collapse`, Sphinx would first copy all headings for each page."""
+    toctree = context["toctree"]
+    context["toctree"] = lambda **options: toctree(**options | {"collapse": True})
+
+
 def inline_drawings(app: Sphinx, tree: nodes.document, page: str) -> None:
     """Inlines SVG images so that they use the colours of the page's light or dark theme."""
     for image in list(tree.findall(nodes.image)):
@@ -70,4 +81,6 @@ def inline_drawings(app: Sphinx, tree: nodes.document, page: str) -> None:
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", add_sidebar)
+    # The theme's handler has the priority 500, and must run later.
+    app.connect("html-page-context", collapse_sidebar, priority=400)
     app.connect("doctree-resolved", inline_drawings)
