@@ -45,6 +45,22 @@ SECRETS = {
 VERSIONS = ("1.26", "1.34")
 
 
+def documents_in(text: str) -> tuple[Manifest, ...]:
+    """Omits empty documents. The compiled parser is ten times as fast as the default one."""
+    return tuple(filter(None, yaml.load_all(text, yaml.CSafeLoader)))
+
+
+@cache
+def kubectl_minor() -> int:
+    """Returns the minor version of kubectl. Skips the test without kubectl."""
+    if shutil.which("kubectl") is None:
+        pytest.skip("kubectl is not installed; on Debian: apt-get install kubernetes-client")
+    version = subprocess.run(["kubectl", "version", "--client"], capture_output=True, text=True, check=True).stdout
+    minor = re.search(r"v1\.(\d+)\.", version)
+    assert minor is not None, version
+    return int(minor[1])
+
+
 @cache
 def rendered(overlay: str, own: str = "") -> tuple[Manifest, ...]:
     """Returns the manifests that `kubectl apply -k docker/kubernetes/OVERLAY` would send. Skips without kubectl.
@@ -52,21 +68,15 @@ def rendered(overlay: str, own: str = "") -> tuple[Manifest, ...]:
     Args:
         own: if given, OVERLAY is a new folder with this text as its kustomization.yaml.
     """
-    kubectl = shutil.which("kubectl")
-    if kubectl is None:
-        pytest.skip("kubectl is not installed; on Debian: apt-get install kubernetes-client")
-    version = subprocess.run([kubectl, "version", "--client"], capture_output=True, text=True, check=True).stdout
-    minor = re.search(r"v1\.(\d+)\.", version)
-    assert minor is not None, version
-    is_earlier = int(minor[1]) < KUBECTL_MINOR_MIN
+    is_earlier = kubectl_minor() < KUBECTL_MINOR_MIN
     if is_earlier and own:
-        pytest.skip(f"kubectl 1.{minor[1]} does not support `replicas`; 1.{KUBECTL_MINOR_MIN} does")
+        pytest.skip(f"kubectl 1.{kubectl_minor()} does not support `replicas`; 1.{KUBECTL_MINOR_MIN} does")
     with tempfile.TemporaryDirectory() as folder:
         source = _copied(Path(folder), {overlay: own} if own else {}, is_earlier=is_earlier)
-        done = subprocess.run([kubectl, "kustomize", source / overlay], capture_output=True, text=True, check=False)
+        done = subprocess.run(["kubectl", "kustomize", source / overlay], capture_output=True, text=True, check=False)
     # Fail on warnings too, because they indicate deprecated fields.
     assert (done.returncode, done.stderr) == (0, "")
-    manifests = tuple(yaml.safe_load_all(done.stdout))
+    manifests = documents_in(done.stdout)
     for pods in of_kind(manifests, "StatefulSet").values() if is_earlier else ():
         # An old kubectl does not add the labels to this selector.
         for each in pods["spec"]["template"]["spec"]["topologySpreadConstraints"]:

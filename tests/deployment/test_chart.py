@@ -1,18 +1,31 @@
 """Tests the resources that the Helm chart renders. tests/kubernetes runs them."""
 
 import json
+import os
 import shutil
 import subprocess
 from base64 import b64decode
+from functools import cache
 from pathlib import Path
+from unittest.mock import patch
 
 import kubernetes_validate
 import pytest
-import yaml
+from click.testing import CliRunner
 
 from mufakat_server.common.settings.config import SETTINGS
-from tests.cluster.tools import COMMAND, ROOT
-from tests.deployment.manifests import KUBERNETES, VERSIONS, awaited_pods, environment, of_kind, rendered, settings_of
+from mufakat_server.services.cli.main import main
+from tests.cluster.tools import ROOT
+from tests.deployment.manifests import (
+    KUBERNETES,
+    VERSIONS,
+    awaited_pods,
+    documents_in,
+    environment,
+    of_kind,
+    rendered,
+    settings_of,
+)
 from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, command_of
 
@@ -25,9 +38,11 @@ EVERYTHING = (
     "ingress.enabled=true,ingress.host=mufakat.example.org,ingress.tlsSecretName=public,tls.enabled=true,"
     "tls.certManager.issuerRef.name=ca,nodeSelector.disk=fast,storage.className=fast,image.pullSecrets[0].name=pull"
 )
+CHECK = ("serve", "--check", "--node-id", "mufakat-0")
 topologies = pytest.mark.parametrize("topology", ["combined", "separated"])
 
 
+@cache
 def template(values, release="mufakat", *words, folder=KUBERNETES):
     command = [HELM, "template", release, folder, "--namespace", "apps", "--kube-version", "1.26", *words]
     return subprocess.run([*command, "--set", values], capture_output=True, text=True, check=False)
@@ -36,7 +51,7 @@ def template(values, release="mufakat", *words, folder=KUBERNETES):
 def chart(values, release="mufakat", *words, folder=KUBERNETES):
     done = template(values, release, *words, folder=folder)
     assert done.returncode == 0, done.stderr
-    return tuple(filter(None, yaml.safe_load_all(done.stdout)))
+    return documents_in(done.stdout)
 
 
 def node_pod(manifests):
@@ -194,13 +209,12 @@ def generated_secret():
     return {key: b64decode(text).decode() for key, text in secret["data"].items()}
 
 
-def check_settings(command, manifests, container, secret):
-    """Runs `serve --check` with the variables of a container of the first pod, or of a Job."""
+def variables_of(manifests, container, secret):
+    """Returns the variables of a container of the first pod, or of a Job."""
     pod = {"spec": {"containers": [container], "enableServiceLinks": False}}
     environ = environment(manifests, pod, "mufakat-0", namespace="apps", kept={"mufakat-secrets": secret})
     environ.pop("MUFAKAT_DATA_DIR", None)
-    words = [*command, "serve", "--check", "--node-id", "mufakat-0"]
-    return subprocess.run(words, env=environ, capture_output=True, text=True, check=False)
+    return environ
 
 
 @pytest.mark.parametrize(
@@ -218,17 +232,19 @@ def test_job_before_an_upgrade_refuses_the_same_secrets_as_a_pod(values, changed
     (check,) = of_kind(manifests, "Job")["mufakat-before-upgrade"]["spec"]["template"]["spec"]["initContainers"]
 
     for container in (check, *containers(node_pod(manifests))):
-        done = check_settings(COMMAND, manifests, container, secret)
+        with patch.dict(os.environ, variables_of(manifests, container, secret), clear=True):
+            done = CliRunner().invoke(main, CHECK)
 
-        assert done.returncode == (2 if problem else 0) and problem in done.stderr, done.stderr
+        assert done.exit_code == (2 if problem else 0) and problem in done.stderr, done.stderr
 
 
 def test_image_of_the_floor_release_accepts_the_variables_of_a_pod(tmp_path):
     check_out(FLOOR_RELEASE, tmp_path / "released")
     manifests = chart("")
     (node,) = containers(node_pod(manifests))
+    command, environ = [*command_of(tmp_path / "released"), *CHECK], variables_of(manifests, node, generated_secret())
 
-    done = check_settings(command_of(tmp_path / "released"), manifests, node, generated_secret())
+    done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stderr
 
