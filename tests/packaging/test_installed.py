@@ -42,6 +42,8 @@ SOURCES = (*ROOT_FILES, "release", PACKAGE, *SERVER_PACKAGES, LIBRARY.folder)
 TOOLS = Path(sys.executable).parent
 #: Many CI servers put the working directory on the import path.
 HERE = {"PYTHONPATH": "."}
+#: Builds a wheel and an archive directly from the working directory. pip calls the same hooks, but starts slowly.
+BUILD_BOTH = "import sys; from hatchling.build import *; build_wheel(sys.argv[1]); build_sdist(sys.argv[1])"
 
 #: The sample application's tests. They use a real cluster and a simulated cluster.
 TEST = """
@@ -147,11 +149,9 @@ def test_data_secrets_and_leftovers_of_a_used_clone_get_into_no_package(clone, b
         (used / name).touch()
 
     for project, expected in zip((SERVER, LIBRARY), built, strict=True):
-        wheel, archive = build(project, used, version_of(clone), tmp_path)
-        wheel.unlink()
-        run(TOOLS / "pip", "wheel", "--no-deps", "--no-build-isolation", used / project.folder, cwd=tmp_path)
+        run(sys.executable, "-c", BUILD_BOTH, tmp_path, cwd=used / project.folder)
 
-        assert [*map(files_in, expected)] == [files_in(wheel), files_in(archive)]
+        assert [*map(files_in, expected)] == [files_in(tmp_path / each.name) for each in expected]
 
 
 @pytest.mark.nightly
@@ -253,7 +253,7 @@ def test_the_gitignore_of_an_enclosing_project_drops_no_file(clone, wheels, tmp_
     (tmp_path / ".gitignore").write_text("lock/\n")
     copy = shutil.copytree(clone / LIBRARY.folder, tmp_path / "vendor" / "library")
 
-    run(TOOLS / "pip", "wheel", "--no-deps", "--no-build-isolation", copy, cwd=tmp_path)
+    run(sys.executable, "-c", BUILD_BOTH, tmp_path, cwd=copy)
 
     assert "mufakat_cli/lock/acquiring.py" in files_in(next(tmp_path.glob("*.whl")))
 
