@@ -90,7 +90,7 @@ def tree(module: str) -> ast.Module:
     path = all_modules()[module]
     root = ast.parse(path.read_text("utf-8"))
     package = module if path.name == "__init__.py" else module.rpartition(".")[0]
-    for node in ast.walk(root):
+    for node in nodes_of(root, types=True):
         if isinstance(node, ast.ImportFrom) and node.level:
             node.module = resolve_name("." * node.level + (node.module or ""), package)
     return root
@@ -131,9 +131,12 @@ def names_in(node: ast.AST, *, types: bool = True) -> frozenset[str]:
 
 @cache
 def names(module: str, *, types: bool = True) -> frozenset[str]:
+    if not types and "TYPE_CHECKING" not in all_modules()[module].read_text("utf-8"):
+        return names(module)
     return names_in(tree(module), types=types)
 
 
+@cache
 def module_of(name: str) -> str:
     """Returns our module that defines this name, or "" if the name is not ours."""
     while name and name not in all_modules():
@@ -155,7 +158,7 @@ def reached(module: str) -> frozenset[str]:
 
 
 def within(name: str, *packages: str) -> bool:
-    return any(name == package or name.startswith(package + ".") for package in packages)
+    return name in packages or ("." in name and within(name.rpartition(".")[0], *packages))
 
 
 def is_ours(name: str) -> bool:
