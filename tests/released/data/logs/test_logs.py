@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import BATCH_OP, encode_command, fingerprint, unpack_command
@@ -135,12 +136,14 @@ def all_commands(release: str, group: str) -> Iterator[bytes]:
     return (command for entry in entries for command, _ in commands_in(entry))
 
 
-def check_entries(group: str, machine: ReplicatedMachine, log: Log, after: int, last: int) -> None:
+def check_entries(group: str, machine: ReplicatedMachine, log: Log, after: int, last: int, step: int = 1) -> None:
+    """Compares each result. Compares the state after the last entry, and if `step` divides the entry's index."""
     for index, entry in enumerate(log.entries[after:last], after + 1):
         context = ApplyContext(index, entry.time_ms)
-        checked = {"with_state": entry.result.state is not None, "with_messages": entry.result.published is not None}
+        expected = entry.result if index % step == 0 or index == last else replace(entry.result, state=None)
+        checked = {"with_state": expected.state is not None, "with_messages": expected.published is not None}
         result = apply(group, machine, context, entry.command, **checked)
-        assert entry.result == result, f"entry {index}: {entry.command and msgpack.decode(entry.command)!r:.500}"
+        assert expected == result, f"entry {index}: {entry.command and msgpack.decode(entry.command)!r:.500}"
 
 
 def shared_with_next(release: str, group: str, log: Log) -> int:
@@ -197,8 +200,12 @@ def test_each_entry_has_the_recorded_result_and_state(release: str, name: str, g
 
 @each_group
 @each_log
-@pytest.mark.nightly_except(f"{NEWEST}-*", "*-scripted-*")
-def test_each_recorded_snapshot_restores_and_continues_in_the_same_way(release: str, name: str, group: str) -> None:
+@pytest.mark.parametrize("step", [10, 1], ids=["sampled", "all"])
+@pytest.mark.nightly_except(f"sampled-{NEWEST}-[!s]*", "all-*-scripted-*")
+def test_each_recorded_snapshot_restores_and_continues_in_the_same_way(
+    release: str, name: str, group: str, step: int
+) -> None:
+    """A digest of the state costs four times as much as an entry, so the gate samples the states of most logs."""
     log = log_of(release, group, name)
     indexes = list(log.snapshots)
     assert len(indexes) >= 1
@@ -207,7 +214,7 @@ def test_each_recorded_snapshot_restores_and_continues_in_the_same_way(release: 
         machine = SERVICES[group].replicated(log.begins)
         machine.restore(log.snapshots[index])
         assert log.entries[index - 1].result.state == state_digest(group, machine), f"the snapshot at entry {index}"
-        check_entries(group, machine, log, index, next_index)
+        check_entries(group, machine, log, index, next_index, step)
 
 
 @each_group
