@@ -253,9 +253,15 @@ def test_lock_waiters_are_still_in_the_wait_list(stored: Folder) -> None:
         assert [each["token"] for each in now["holders"]] == [each["token"] for each in then["holders"]]
 
 
-@pytest.mark.parametrize("name", [f"{release}-{variant}" for release in since("f60284f9") for variant in VARIANTS])
-def test_stored_sharer_reads_new_values_and_then_leaves(name: str, tmp_path: Path) -> None:
-    state = unpacked(ROOT / f"{name}.tar.xz", tmp_path)
+def each_release_since(first: str) -> pytest.MarkDecorator:
+    releases = [pytest.param(release, marks=long_unless(release == NEWEST)) for release in since(first)]
+    return pytest.mark.parametrize("release", releases)
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+@each_release_since("f60284f9")
+def test_stored_sharer_reads_new_values_and_then_leaves(release: str, variant: str, tmp_path: Path) -> None:
+    state = unpacked(ROOT / f"{release}-{variant}.tar.xz", tmp_path)
     machine = load_disk(read_directory(tmp_path / "n1" / "cache"), "cache").machine
     assert "n1" in machine.inner.store.sharers.nodes
 
@@ -269,7 +275,7 @@ def test_stored_sharer_reads_new_values_and_then_leaves(name: str, tmp_path: Pat
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
-@pytest.mark.parametrize("release", since("f60284f9")[1:])
+@each_release_since("eca1a505")
 def test_stored_limits_exceptions_holds_and_turns_still_apply(release: str, variant: str, tmp_path: Path) -> None:
     """The releases after `f60284f9` have this state; see `Filling.version_18`."""
     state = unpacked(ROOT / f"{release}-{variant}.tar.xz", tmp_path)
