@@ -222,6 +222,7 @@ RAFT_FOR_OPERATORS = (
     "raft.core.membership.decode_configuration",
     "raft.transport.partition",
     "raft.health.sickness",
+    "raft.readiness",
 )
 
 

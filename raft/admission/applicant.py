@@ -19,6 +19,7 @@ from ..core import founding
 from ..core.quorum import quorum_size
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, NodeId
+from ..readiness import Reason, ReasonCode
 from . import reasons, trust
 from .messages import ADMITTED, EMPTY, OTHER_CLUSTER, OTHER_GROUP_ID, REFUSED, REVERTED, JoinReply, JoinRequest
 
@@ -26,6 +27,9 @@ from .messages import ADMITTED, EMPTY, OTHER_CLUSTER, OTHER_GROUP_ID, REFUSED, R
 LEADERLESS_MS_MAX = 2_000
 
 Replies = Mapping[NodeId, JoinReply]
+
+#: The code for the text of a reply, by the reply's verdict.
+_CODES: dict[str, ReasonCode] = {REFUSED: "refused", OTHER_GROUP_ID: "other_group", OTHER_CLUSTER: "other_cluster"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,10 +67,8 @@ class Applicant:
         self._core = core
         self._settings = settings
         self._new_incarnation = new_incarnation
-        #: The reason why this node cannot take part in the group, or "".
-        self.reason = reasons.reverted("") if core.admission.joining == REVERTED else ""
-        #: True if `reason` ends by itself once other nodes respond. Any other reason needs an operator.
-        self.waits_for_peers = False
+        #: The reason why this node cannot take part in the group, if there is one.
+        self.reason = reasons.reverted("") if core.admission.joining == REVERTED else None
         #: The members that had data according to `members_file`. A new group needs their replies.
         self.recorded: Mapping[NodeId, str] = {}
         #: The leader's id and address, as reported by peers.
@@ -116,7 +118,7 @@ class Applicant:
         self._leader_seen_ms = now_ms
         if is_stalled or not self.is_bound:
             return True
-        self.reason = ""
+        self.reason = None
         admission.vouch_for(NO_NODE)
         return False
 
@@ -124,7 +126,6 @@ class Applicant:
         """Handles one round. Returns the leader's admission, the term and the vote with which a founder or an
         invited disk starts, or None."""
         core, admission = self._core, self._core.admission
-        self.waits_for_peers = False
         for id, reply in replies.items():
             self._hint = (reply.leader, reply.address) if reply.address else self._hint
             if reply.leader and (id, reply.incarnation) in core.configuration.incarnations:
@@ -141,9 +142,9 @@ class Applicant:
             self.reason = self._why_rejected(replies)
             return admitting
         if admitting:
-            self.reason = ""
+            self.reason = None
             return admitting
-        self.reason, self.waits_for_peers = self._why_no_founder(replies)
+        self.reason = self._why_no_founder(replies)
         start = JoinReply(EMPTY, max((reply.term for reply in replies.values()), default=0), core.id)
         if self.reason:
             # An invited disk must not create a group either, so `may_found` does not change.
@@ -153,46 +154,51 @@ class Applicant:
         self._leader_seen_ms = core.now_ms
         return start
 
-    def _why_no_founder(self, replies: Replies) -> tuple[str, bool]:
-        """Returns the reason why this empty node must not create the group ("" if it may), and `waits_for_peers`."""
+    def _why_no_founder(self, replies: Replies) -> Reason | None:
+        """Returns the reason why this empty node must not create the group, or None if it may."""
         settings, id = self._settings, self._core.id
-        if refusals := _with(replies, REFUSED) or _with(replies, OTHER_CLUSTER):
-            return refusals[0].reason, False
+        if refusals := _reasons_in(replies, REFUSED) or _reasons_in(replies, OTHER_CLUSTER):
+            return refusals[0]
         if self._core.admission.joining:
             has_leader = any(reply.leader for reply in replies.values())
-            return reasons.ADMISSION_PENDING if has_leader else reasons.GROUP_EXISTS, has_leader
+            return reasons.ADMISSION_PENDING if has_leader else reasons.GROUP_EXISTS
         if silent := sorted(self.recorded.keys() - replies.keys() - {id}):
-            return reasons.recorded_members(silent, settings.members_file), False
+            return reasons.recorded_members(silent, settings.members_file)
         silent = sorted(settings.founders.keys() - replies.keys() - {id})
         if settings.bootstrap == "backup":
-            return reasons.backup_needs(silent) if silent else reasons.WAITS_FOR_BACKUP, bool(silent)
+            return reasons.backup_needs(silent) if silent else reasons.WAITS_FOR_BACKUP
         if settings.joins or id not in settings.founders:
-            return reasons.NO_LEADER_YET if silent else reasons.JOIN_FORBIDS, bool(silent)
+            return reasons.NO_LEADER_YET if silent else reasons.JOIN_FORBIDS
         if settings.bootstrap == "all":
             silent = sorted({*silent, *(settings.added.keys() - settings.undeployed - replies.keys() - {id})})
-            return reasons.all_needed(silent) if silent else "", True
+            return reasons.all_needed(silent) if silent else None
         needed, running = quorum_size(len(settings.founders)), len(settings.founders) - len(silent)
         if running < needed:
-            return reasons.majority_needed(sorted(settings.founders), needed=needed, running=running), True
-        return "", True
+            return reasons.majority_needed(sorted(settings.founders), needed=needed, running=running)
+        return None
 
-    def _why_rejected(self, replies: Replies) -> str:
-        """Returns the reason why the group does not accept this node's data, or "" if none is known."""
+    def _why_rejected(self, replies: Replies) -> Reason | None:
+        """Returns the reason why the group does not accept this node's data, or None if none is known."""
         core = self._core
-        found = [reply.reason for reply in _with(replies, REFUSED)]
+        found = _reasons_in(replies, REFUSED)
         if core.state.leader == NO_NODE:
             # Report a peer of another group or cluster only while this node has no leader.
-            found += [reply.reason for reply in _with(replies, OTHER_GROUP_ID, OTHER_CLUSTER)]
+            found += _reasons_in(replies, OTHER_GROUP_ID, OTHER_CLUSTER)
             for id, reply in replies.items():
                 if reply.leader == id and not trust.reported_group_id(core):
                     is_known = trust.is_known_disk(core, id, reply.incarnation)
                     found = found if is_known else [reasons.unknown_leader(core.id, id)]
         if core.admission.joining == REVERTED:
-            return reasons.reverted(found[0] if found else "")
-        if (found or core.state.leader in (NO_NODE, core.id)) and not core.admission.joining:
+            return reasons.reverted(found[0].text if found else "")
+        is_suspect = (found or core.state.leader in (NO_NODE, core.id)) and not core.admission.joining
+        if is_suspect and (wrong_id := reasons.wrong_id(core.configuration, self.request)):
             # The other reasons would advise changing the members, although only a setting is wrong.
-            found.insert(0, reasons.wrong_id(core.configuration, self.request))
-        return next(filter(None, found), "" if replies else self.reason)
+            return wrong_id
+        return next(iter(found), None if replies else self.reason)
+
+
+def _reasons_in(replies: Replies, *verdicts: str) -> list[Reason]:
+    return [Reason(_CODES[reply.verdict], reply.reason) for reply in _with(replies, *verdicts)]
 
 
 def _with(replies: Replies, *verdicts: str) -> list[JoinReply]:

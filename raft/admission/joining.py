@@ -19,13 +19,14 @@ from ..core.types import NO_NODE, HardState, NodeId, Role, Term
 from ..group.membership import Membership
 from ..group.versions import Versions
 from ..messaging.peer_messages import ADD, REMOVE
+from ..readiness import Reason
 from ..runtime.condition import Condition
 from ..state_machine import FIRST_VERSION, VERSION_0, StateMachine
 from ..storage import Recovered
 from ..storage.files import Files
 from ..storage.incarnation import new_incarnation, save_group_id, save_incarnation, save_initial_version, save_joining
 from ..storage.shared_members import load_members, save_members
-from . import answers
+from . import answers, reasons
 from .applicant import Applicant, JoinSettings, Replies
 from .group_identity import ANY_GROUP_ID, founded_group_id, given_group_id, is_group_id
 from .messages import ADMITTED, REFUSED, JoinReply, JoinRequest
@@ -160,10 +161,10 @@ class Joining:
         while True:
             try:
                 pause_s = await self._step()
-                self._report(self._applicant.reason, needs_operator=not self._applicant.waits_for_peers)
+                self._report(self._applicant.reason)
             except OSError as error:
                 pause_s = CHECK_SECONDS
-                self._report(f"could not save what this node knows about its group: {error}", needs_operator=False)
+                self._report(reasons.unsaved(error))
             await asyncio.sleep(pause_s)
 
     async def _step(self) -> float:
@@ -253,8 +254,7 @@ class Joining:
                 "could not save the identity or the members", group=self._group, error=str(error)
             )
 
-    def _report(self, reason: str, *, needs_operator: bool) -> None:
-        if reason and reason != self._condition.admission_problem:
-            logger.warning("cannot join the group", group=self._group, reason=reason)
-        self._condition.admission_problem = reason
-        self._condition.admission_needs_operator = needs_operator and bool(reason)
+    def _report(self, reason: Reason | None) -> None:
+        if reason and reason != self._condition.admission_reason:
+            logger.warning("cannot join the group", group=self._group, reason=reason.text)
+        self._condition.admission_reason = reason

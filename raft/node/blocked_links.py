@@ -178,8 +178,8 @@ class BlockedLinks:
             self._receiving_problem = ""
         elif self._starvation.waited_ms >= self._limit_ms and self._starvation.has_heard_leader:
             # An incomplete snapshot may know a more exact cause, such as a payload that no node can read.
-            findings = self._snapshotter.not_ready_reason, f"no entries have arrived from {self._leader}"
-            self._receiving_problem = self._problem("; ".join(filter(None, findings)))
+            cause = f"{reason.text}; " if (reason := self._snapshotter.not_ready_reason) else ""
+            self._receiving_problem = self._problem(f"{cause}no entries have arrived from {self._leader}")
             self.blocked_streams[self._group] = self._leader, self._receiving_problem
             self._complain()
         # A snapshot has its own connections, so it blocks no other group.
@@ -237,6 +237,7 @@ class BlockedLinks:
     def _step_down(self, reason: str) -> None:
         core = self._core
         self._condition.blocked_step_downs += 1
+        self._condition.step_down_term = core.state.term
         self._condition.step_down_reason = f"in term {core.state.term}, {reason}"
         logger.warning("a link is blocked: this leader steps down", group=self._group, reason=reason)
         core.step_down(core.now_ms, campaign_delay_ms=CAMPAIGN_DELAY_FACTOR * self._limit_ms)

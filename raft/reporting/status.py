@@ -8,26 +8,27 @@ from ..core import leases
 from ..core.raft import RaftCore
 from ..core.ready import CoreStatus
 from ..core.types import NO_NODE, Index, NodeId
+from ..errors import StorageFailed
 from ..messaging.reach import Reach
+from ..readiness import NEEDS_OPERATOR, Reason
 from ..requests.proposals import Proposals
 from ..requests.read_index import ReadIndexClient
 from ..runtime.applier import Applier
 from ..runtime.condition import Condition
-from ..snapshots.loading import CATCHING_UP, Loading
+from ..snapshots.loading import Loading
 from ..snapshots.snapshotter import Snapshotter
 from ..storage.disk_queue import DiskQueue
 
 #: A node is not ready if more committed entries than this are waiting to be applied.
 READY_LAG_MAX = 1000
-NO_MEMBER = "this node is not a member of the group; add it with `mufakat member add`, or stop it"
 
 
 class NodeStatus(CoreStatus, frozen=True, kw_only=True):
     group: str
     applied_index: Index
     cluster_time_ms: int
-    #: The reason why the node cannot serve, or "" if it is ready.
-    not_ready_reason: str
+    #: The reason why the node cannot serve, or None if it is ready.
+    not_ready: Reason | None
     #: The peers to which this node has an open connection.
     connected: tuple[NodeId, ...]
     proposals: int
@@ -50,8 +51,9 @@ class NodeStatus(CoreStatus, frozen=True, kw_only=True):
     disk_full: bool = False
     #: Why this node has released its clients because of a blocked link (`raft.node.blocked_links`), or "".
     blocked_reason: str = ""
-    #: How often this node has stepped down because of blocked links, and the last reason.
+    #: How often this node has stepped down because of blocked links, and the last term and reason.
     blocked_step_downs: int = 0
+    step_down_term: int = 0
     step_down_reason: str = ""
     #: Remaining time of the lease for serving cached reads: 0 without a valid lease, None if leases are disabled.
     read_lease_ms: int | None = None
@@ -71,12 +73,19 @@ class NodeStatus(CoreStatus, frozen=True, kw_only=True):
     restored_payloads: int = 0
     verified_payload_bytes: int = 0
     payload_file_bytes: int = 0
-    #: True if the group does not accept this node until an operator acts.
-    needs_operator: bool = False
 
     @property
     def ready(self) -> bool:
-        return not self.not_ready_reason
+        return self.not_ready is None
+
+    @property
+    def not_ready_reason(self) -> str:
+        return self.not_ready.text if self.not_ready else ""
+
+    @property
+    def needs_operator(self) -> bool:
+        """True if the group does not accept this node until an operator acts."""
+        return self.not_ready is not None and self.not_ready.code in NEEDS_OPERATOR
 
 
 class StatusReporter:
@@ -108,15 +117,12 @@ class StatusReporter:
     def status(self, now_ms: int, stalls: int) -> NodeStatus:
         group_id = reported_group_id(self._core)
         core, payloads = self._core.status(), self._snapshotter.reader
-        reason, condition = self._not_ready_reason(core), self._condition
-        is_rejected = condition.admission_needs_operator and reason == condition.admission_problem
         return NodeStatus(
             **asdict(core),
             group=self._group,
             applied_index=self._applier.applied_index,
             cluster_time_ms=self._core.estimated_time_ms(now_ms),
-            not_ready_reason=reason,
-            needs_operator=is_rejected or reason == NO_MEMBER,
+            not_ready=self._not_ready_reason(core),
             connected=self._reach.connected_peers(),
             proposals=len(self._proposals),
             reads=len(self._reads),
@@ -135,6 +141,7 @@ class StatusReporter:
             disk_full=self._condition.is_disk_full,
             blocked_reason=self._condition.blocked_reason,
             blocked_step_downs=self._condition.blocked_step_downs,
+            step_down_term=self._condition.step_down_term,
             step_down_reason=self._condition.step_down_reason,
             read_lease_ms=leases.remaining_ms(self._core, now_ms) if self._core.config.lease_ms else None,
             snapshots_sent=self._snapshotter.sent,
@@ -161,43 +168,48 @@ class StatusReporter:
     def _lag(self, core: CoreStatus) -> int:
         return max(0, max(core.commit_index, core.heard_commit_index) - self._applier.applied_index)
 
-    def _not_ready_reason(self, core: CoreStatus) -> str:
-        if self._condition.closed is not None:
-            return str(self._condition.closed)
+    def _not_ready_reason(self, core: CoreStatus) -> Reason | None:
+        if (closed := self._condition.closed) is not None:
+            return Reason("storage_failed" if isinstance(closed, StorageFailed) else "stopping", str(closed))
         if self._condition.is_disk_full:
-            return "the disk is full; free some space, and the node resumes automatically"
+            return Reason("disk_full", "the disk is full; free some space, and the node resumes automatically")
         if self._condition.stuck_reason:
-            return self._condition.stuck_reason
+            return Reason("stuck_disk", self._condition.stuck_reason)
         if core.leader == NO_NODE and (refused := self._reach.refused_peers()):
             # This comes first, because the advice of the admission assumes that a silent node is down.
-            return (
+            return Reason(
+                "old_peers",
                 f"no leader is known, and this node refuses {', '.join(refused)}, whose release is too old; upgrade "
-                "all nodes"
+                "all nodes",
             )
-        if self._condition.admission_problem:
-            return self._condition.admission_problem
+        if self._condition.admission_reason:
+            return self._condition.admission_reason
         if self._condition.blocked_reason:
-            return self._condition.blocked_reason
-        if self._loading.not_ready_reason:
-            return self._loading.not_ready_reason
+            return Reason("blocked_link", self._condition.blocked_reason)
+        if loading := self._loading.not_ready_reason:
+            return loading
         if core.leader == NO_NODE:
-            return "no leader is known"
-        if self._snapshotter.not_ready_reason:
-            return self._snapshotter.not_ready_reason
+            return Reason("no_leader", "no leader is known")
+        if snapshot := self._snapshotter.not_ready_reason:
+            return snapshot
         if self._core.log.last_term != core.term:
-            return "no entry of the current term has arrived yet"
+            return Reason("new_term", "no entry of the current term has arrived yet")
         lag = self._lag(core)
         if lag > READY_LAG_MAX:
-            return f"{lag} entries behind"
+            return Reason("behind", f"{lag} entries behind", -lag)
         if self._core.id in core.learners:
-            return "this node is still a learner; it votes and serves clients after it has caught up"
+            text = "this node is still a learner; it votes and serves clients after it has caught up"
+            return Reason("learner", text)
         if self._core.id not in core.voters:
-            return NO_MEMBER
+            text = "this node is not a member of the group; add it with `mufakat member add`, or stop it"
+            return Reason("no_member", text)
         # `incarnation` is the random id of this node's data directory, which the Raft configuration records. Until
         # that configuration is applied here, the applied state may refer to an earlier node with the same node id.
         # `admitted` cannot replace this check, because it is True from the start on any node that has data.
         incarnation = self._core.admission.incarnation
         applied = self._core.configurations.at(self._applier.applied_index)
         if incarnation and applied.incarnation_of(self._core.id) != incarnation:
-            return "the log entry that registers this node's disk is not applied here yet"
-        return "" if self._condition.is_current else self._condition.version_problem or CATCHING_UP
+            return Reason(
+                "disk_unregistered", "the log entry that registers this node's disk is not applied here yet"
+            )
+        return self._loading.not_current_reason

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from ..errors import DiskStuck, LinkBlocked, RaftError, StorageFailed
+from ..readiness import Reason
 from ..storage.disk_limits import DiskLimits
 
 DISK_FULL = "this node's disk is full; use another node, or free some space"
@@ -14,10 +15,8 @@ class Condition:
 
     #: False while the disk is empty and the group has not admitted this node. The core gets no input then.
     admitted: bool = True
-    #: The reason why this node was rejected or is not admitted yet; otherwise empty. `Joining` sets it.
-    admission_problem: str = ""
-    #: True if that reason does not end by itself. `Joining` sets it.
-    admission_needs_operator: bool = False
+    #: The reason why this node was rejected or is not admitted yet, if there is one. `Joining` sets it.
+    admission_reason: Reason | None = None
     #: True after a start, until the state machine has the snapshot and the entries from the disk. `Loading` sets it.
     is_loading: bool = False
     #: True once the state has everything that the group had committed at this node's start, and the log version has
@@ -32,11 +31,17 @@ class Condition:
     stuck_reason: str = ""
     #: The problem while large messages do not pass to or from the leader; otherwise empty. `BlockedLinks` sets it.
     blocked_reason: str = ""
-    #: How often this node has stepped down because of blocked links, and the last reason. `BlockedLinks` sets them.
+    #: How often this node has stepped down because of blocked links, and the last term and reason.
+    #: `BlockedLinks` sets them.
     blocked_step_downs: int = 0
+    step_down_term: int = 0
     step_down_reason: str = ""
     #: The error for new requests after the replica has closed; None while it accepts requests.
     closed: RaftError | None = None
+
+    @property
+    def admission_problem(self) -> str:
+        return self.admission_reason.text if self.admission_reason else ""
 
     def fault_error(self) -> RaftError:
         """Returns the error that names this node's fault: a full disk, a stuck disk or a blocked link."""

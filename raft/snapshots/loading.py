@@ -17,14 +17,14 @@ from ..core.admission_state import AdmissionState
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, Configuration, Index, SnapshotMeta
 from ..errors import StillLoading
+from ..readiness import Reason, in_progress
 from ..runtime.applier import Applier
 from ..runtime.condition import Condition
 from ..state_machine import StateMachine
 from ..storage import Recovered
 from .snapshotter import Snapshotter
 
-#: The reason for "not ready" until the node's first linearizable read has completed.
-CATCHING_UP = "it has just started and is catching up with the group"
+CATCHING_UP = Reason("catching_up", "it has just started and is catching up with the group")
 
 
 def recovered_core(
@@ -78,22 +78,29 @@ class Loading:
             self._condition.is_loading = False
 
     @property
-    def not_ready_reason(self) -> str:
-        """The current loading step and its progress, or "" if the node is not restoring or replaying."""
+    def not_ready_reason(self) -> Reason | None:
+        """The current loading step and its progress, or None if the node is not restoring or replaying."""
         if not self._condition.is_loading and self._machine.has_state:
-            return ""
+            return None
         if self._snapshotter.restoring is not None:
             return self._snapshotter.not_ready_reason
         if self._core.log.commit_index <= self._applier.applied_index:
             # Nothing is being replayed now. The node waits for a leader to report which entries are committed.
-            return ""
+            return None
         done = (self._applier.applied_index - self._first) / max(1, self._last - self._first)
-        return f"the log is being replayed: {done:.0%}"
+        return in_progress("replaying", "the log is being replayed", done)
+
+    @property
+    def not_current_reason(self) -> Reason | None:
+        """The reason why the node's first linearizable read has not completed, or None once it has."""
+        if self._condition.is_current:
+            return None
+        problem = self._condition.version_problem
+        return Reason("below_floor", problem) if problem else CATCHING_UP
 
     def refusal(self) -> StillLoading | None:
         """Returns the error for a request that timed out because the node is loading, or None in other cases."""
-        is_catching_up = not self._condition.is_current and self._core.state.leader != NO_NODE
-        cause = self.not_ready_reason or ((self._condition.version_problem or CATCHING_UP) if is_catching_up else "")
-        if not cause:
+        cause = self.not_ready_reason or (self.not_current_reason if self._core.state.leader != NO_NODE else None)
+        if cause is None:
             return None
-        return StillLoading(f"this node cannot serve yet ({cause}); use another node, or try again")
+        return StillLoading(f"this node cannot serve yet ({cause.text}); use another node, or try again")

@@ -37,6 +37,7 @@ from ..payload_refs import Manifest
 from ..payloads.keeper import PayloadKeeper, StatePayloads
 from ..payloads.reading import PayloadReader
 from ..payloads.verifying import PayloadVerifier
+from ..readiness import Reason, in_progress
 from ..requests.proposals import Proposals
 from ..runtime.applier import Applier
 from ..runtime.condition import Condition
@@ -328,12 +329,12 @@ class Snapshotter:
         return bool(self._receiving.not_ready_reason and (self._disk.has_tasks or self._receiving.refused_bytes))
 
     @property
-    def not_ready_reason(self) -> str:
-        """Describes the progress of receiving or restoring a snapshot. "" if neither is happening."""
+    def not_ready_reason(self) -> Reason | None:
+        """Describes the progress of receiving or restoring a snapshot. None if neither is happening."""
         if self.restoring is None:
             return self._receiving.not_ready_reason
         whose = "this node's" if self.restoring is self._own else "the leader's"
-        return f"{whose} snapshot is being restored: {self._restored_fraction:.0%}"
+        return in_progress("restoring_snapshot", f"{whose} snapshot is being restored", self._restored_fraction)
 
     # Restoring
 

@@ -38,6 +38,7 @@ from ..messaging.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkR
 from ..payload_refs import Manifest
 from ..payloads.copying import Lacking, PayloadCopy, lacking_in
 from ..payloads.keeper import Hold, PayloadKeeper
+from ..readiness import Reason, in_progress
 from ..runtime.condition import Condition
 from ..storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 from ..storage.disk_queue import DiskQueue
@@ -230,21 +231,23 @@ class SnapshotReceiving:
         return self._no_space_bytes if self._no_space_bytes and self._is_pending else 0
 
     @property
-    def not_ready_reason(self) -> str:
-        """The reason why a snapshot from the leader is still incomplete, or "" if no snapshot is pending."""
+    def not_ready_reason(self) -> Reason | None:
+        """The reason why a snapshot from the leader is still incomplete, or None if no snapshot is pending."""
         if not self._is_pending:
-            return ""
+            return None
         if self._no_space_bytes:
-            return (
+            return Reason(
+                "no_space_for_snapshot",
                 f"not enough disk space for the leader's snapshot of {self._no_space_bytes} bytes; free some space, "
-                "and the transfer resumes automatically"
+                "and the transfer resumes automatically",
             )
         if (copy := self._copy) is not None and copy.unavailable:
-            return f"{copy.unavailable} payloads of the leader's snapshot are missing; no node has supplied them yet"
+            text = f"{copy.unavailable} payloads of the leader's snapshot are missing; no node has supplied them yet"
+            return Reason("missing_payloads", text)
         if copy is not None:
-            done = 1 - copy.left_bytes / copy.size
-            return f"the payloads of the leader's snapshot are being copied: {done:.0%} of {copy.size >> 20} MiB"
-        return f"the leader's snapshot is being received: {self._fraction:.0%}"
+            step, done = "the payloads of the leader's snapshot are being copied", 1 - copy.left_bytes / copy.size
+            return in_progress("copying_payloads", step, done, f"{copy.size >> 20} MiB")
+        return in_progress("receiving_snapshot", "the leader's snapshot is being received", self._fraction)
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         """Handles a chunk from the leader. An empty chunk asks for the offset at which to start. Raises DiskClosed

@@ -3,7 +3,8 @@
 import shutil
 from pathlib import Path
 
-from mufakat_cli.findings import DISK_FREE_BYTES, DISK_FREE_FRACTION, Finding
+from mufakat_cli.findings.finding import Finding
+from mufakat_cli.findings.health import DISK_FREE_BYTES, DISK_FREE_FRACTION
 from mufakat_cli.output import in_bytes
 from mufakat_server.raft.storage import Recovered, UnknownFormat
 from mufakat_server.raft.storage.dump import Verification, verify

@@ -12,6 +12,7 @@ from msgspec.structs import asdict
 
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.health.sickness import Cause
+from mufakat_server.raft.readiness import Reason, ReasonCode
 from mufakat_server.services.base.api.advertising import redis_address_for, site_for
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
@@ -120,8 +121,9 @@ class GroupStatus(GroupHealth, kw_only=True):
     disk_full: bool
     #: Why this node has released its clients because of a blocked link, or "".
     blocked_reason: str
-    #: Why this node has last stepped down because of blocked links, or "".
+    #: Why this node has last stepped down because of blocked links, or "", and its term at that time, or 0.
     step_down_reason: str
+    step_down_term: int
     damaged_payloads: int
     read_lease_ms: int | None
     ready: bool
@@ -154,6 +156,14 @@ class SickNode(Struct):
     advice: str
 
 
+class NotReadyCode(Struct):
+    """Why a node is not ready in a group. `progress` grows while the node advances: it is a percentage, or for
+    `behind` the negative number of entries. It is null if the step is not measured. A release may add codes."""
+
+    code: ReasonCode
+    progress: int | None
+
+
 class Status(Answer, kw_only=True):
     """Members, roles, terms, indexes, sizes, uptime, version and `warnings`. `authentication` is true if tokens are
     required. `disk` has the `free_bytes` and `total_bytes` of the data directory's file system, measured a few
@@ -177,7 +187,8 @@ class Status(Answer, kw_only=True):
     knows to be damaged or missing. `initial_members` and `added_nodes` have the nodes of `MUFAKAT_CLUSTER` and
     `MUFAKAT_ADDED_NODES`, and `site` has the known addresses of each group. `empty` lists the groups in which the
     node has no data. `sick` has the sick nodes that this node knows, which may include itself.
-    `memory` is null unless the node has a memory limit."""
+    `memory` is null unless the node has a memory limit. `not_ready` says for each group why the node is not ready.
+    These texts may change, so programs use `not_ready_codes`."""
 
     id: str
     node: str
@@ -193,6 +204,7 @@ class Status(Answer, kw_only=True):
     groups: dict[str, GroupStatus]
     empty: list[str]
     not_ready: dict[str, str]
+    not_ready_codes: dict[str, NotReadyCode]
     refused: dict[str, str]
     too_new: dict[str, str]
     authentication: bool
@@ -233,7 +245,7 @@ async def livez(call: Call, body: NoQuery) -> Alive:
 @operations.answers("node.readyz", get("/readyz"), names=NO_NAMES, refuses=("not_ready",), right="public")
 async def readyz(call: Call, body: NoQuery) -> ReadyNode:
     """Check whether this node can serve all its groups."""
-    reasons = _reasons_not_ready(call.context)
+    reasons = {group: reason.text for group, reason in _reasons_not_ready(call.context).items()}
     if reasons:
         listed = "; ".join(f"{group}: {reason}" for group, reason in reasons.items())
         raise refused("not_ready", f"Not ready ({listed}); use another node or wait.", reasons=reasons)
@@ -245,6 +257,7 @@ async def status(call: Call, body: NoQuery) -> Status:
     """Get the detailed status of this node and its groups."""
     context = call.context
     statuses = {group: node.status() for group, node in _nodes(context)}
+    reasons = _reasons_not_ready(context)
     pauses = context.loop_pauses.recent()
     space = context.space.disk_space
     memory = Memory(
@@ -265,7 +278,8 @@ async def status(call: Call, body: NoQuery) -> Status:
         site={group: list(addresses) for group, addresses in site_for(context.settings, call.authority).items()},
         groups={group: _group_status(context, group, each) for group, each in statuses.items()},
         empty=[group for group, each in statuses.items() if not each.admitted],
-        not_ready=_reasons_not_ready(context),
+        not_ready={group: each.text for group, each in reasons.items()},
+        not_ready_codes={group: NotReadyCode(each.code, each.progress) for group, each in reasons.items()},
         refused={group: each.problem for group, each in context.damaged.items() if not each.is_too_new},
         too_new={group: each.needs for group, each in context.damaged.items() if each.is_too_new},
         authentication=context.tokens.are_required,
@@ -326,15 +340,19 @@ def _nodes(context: NodeContext) -> list[tuple[str, Replica]]:
     return [(group, context.nodes[group]) for group in context.settings.groups if group in context.nodes]
 
 
-def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
-    reasons = {group: "has not started yet" for group in context.settings.groups}
+def _reasons_not_ready(context: NodeContext) -> dict[str, Reason]:
+    reasons = dict.fromkeys(context.settings.groups, Reason("not_started", "has not started yet"))
     for group, node in _nodes(context):
-        reason = node.status().not_ready_reason
-        # If another node has this node's id, report that error (`namesake`) instead. The usual reason may advise
-        # the operator to remove this id from the group, which would also remove the other node.
-        reasons[group] = reason and (context.host_state.duplicate_id_problem or reason)
-    reasons.update((group, str(damage)) for group, damage in context.damaged.items())
-    return {group: reason for group, reason in reasons.items() if reason}
+        if (reason := node.status().not_ready) is None:
+            del reasons[group]
+        elif duplicate := context.host_state.duplicate_id_problem:
+            # The usual reason may advise removing this id from the group, which would also remove the other node.
+            reasons[group] = Reason("duplicate_id", duplicate)
+        else:
+            reasons[group] = reason
+    for group, damage in context.damaged.items():
+        reasons[group] = Reason("too_new" if damage.is_too_new else "damaged", str(damage))
+    return reasons
 
 
 def _group_health(context: NodeContext, found: NodeStatus) -> GroupHealth:
@@ -358,5 +376,6 @@ def _group_status(context: NodeContext, group: str, found: NodeStatus) -> GroupS
     further["life"] = further.pop("group_id") or None
     further["peer_lags"] = dict(found.replication_lags)
     further["uptime_s"] = further.pop("uptime_ms") / 1000
+    further["not_ready_reason"], further["needs_operator"] = found.not_ready_reason, found.needs_operator
     health = asdict(_group_health(context, found))
     return msgspec.convert({**further, "ready": found.ready, **health}, GroupStatus)

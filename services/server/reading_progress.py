@@ -24,7 +24,7 @@ async def log_reading(log: Callable[..., object], interval_s: float = REPORT_SEC
             log(READING, read_bytes=logged)
 
 
-def parse_reading(line: str) -> str:
-    """Describes the progress in a log line of any format. Returns "" if the line is not from `log_reading`."""
-    found = re.search(r"read_bytes\W+(\d+)", line)
-    return f"{READING}: {int(found[1]) / 2**20:.1f} MiB so far" if found and READING in line else ""
+def read_bytes_in(line: str) -> int:
+    """Returns the field `read_bytes` of a log line of any format, or 0. Only `log_reading` logs this field."""
+    found = re.search(r"\bread_bytes\W+(\d+)", line)
+    return int(found[1]) if found else 0

@@ -11,10 +11,11 @@ from click.testing import CliRunner
 from mufakat_cli import doctor
 from mufakat_cli.advice import CALLER_VARIABLE, advice, assignment, command_line, suggest
 from mufakat_cli.commands import DATA
-from mufakat_cli.findings import DEAD_LETTERS_MANY, findings_of
+from mufakat_cli.findings.queues import DEAD_LETTERS_MANY
 from mufakat_cli.queue.limits import held_back
 from tests.cluster.doc_runner import shell_for_make
 from tests.cluster.tools import ROOT, free_port_offset, mufakat
+from tests.library.cli.node_answers import AWAY, findings_of
 
 COMBINED = "docker compose -f docker-compose.combined.yml"
 
@@ -83,7 +84,7 @@ def test_names_in_errors_and_findings_are_not_rewritten(monkeypatch, capsys, nam
 
 def test_library_alone_advises_no_command_that_it_lacks(monkeypatch):
     monkeypatch.setattr("importlib.metadata.entry_points", lambda **_: [])
-    away = findings_of({"n1": "does not respond"}, {}, [], [], ["lock"])
+    away = findings_of({"n1": AWAY}, {}, [], [], ["lock"])
 
     lost = CliRunner().invoke(DATA, ["cache", "get", "k"], env={"MUFAKAT_NODES": None})
     monkeypatch.setattr(doctor, "_check_cluster", lambda _: (away, ""))

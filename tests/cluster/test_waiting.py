@@ -98,7 +98,7 @@ def test_learner_may_need_a_second_snapshot(backend):
 @pytest.mark.long
 @pytest.mark.parametrize("line", ['{{"read_bytes": {1}, "event": "{0}"}}', "12:00 [warning] {0}  read_bytes={1}"])
 def test_log_shows_the_progress_of_a_node_that_does_not_listen_yet(backend, line, capsys):
-    backend.log = lambda now_s: line.format(READING, (now_s // 10 or 5000) << 20)
+    backend.log = lambda now_s: line.format("any text", (now_s // 10 or 5000) << 20)
 
     waiting.wait_live(backend, [NODE], timeout_seconds=None)
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import aiohttp
 
-from mufakat_cli.findings import findings_of
 from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS
+from tests.library.cli.node_answers import findings_of
 
 MANUAL = Path(__file__).parents[2] / "docs/reference/limits.md"
 

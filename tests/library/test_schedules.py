@@ -5,7 +5,6 @@ from click.testing import CliRunner
 
 import mufakat
 import mufakat.sync
-from mufakat._connection.unsupported import NOT_UPGRADED
 from mufakat_cli.commands import DATA
 from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import scripted
@@ -15,7 +14,7 @@ from tests.released.checkout import released_node
 #: The responses to the field `queue` of `queue.unschedule`, from a node of 0.5.0 and from a newer node of its group.
 OLDER = {
     "older node": (400, {"reason": "bad_request", "detail": "There is no field `queue`."}),
-    "older group": (503, {"reason": "not_ready", "detail": NOT_UPGRADED}),
+    "older group": (503, {"reason": "not_ready", "detail": "Upgrade all nodes first."}),
 }
 
 

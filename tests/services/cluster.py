@@ -410,7 +410,7 @@ class Replica(FullReplica):
             leader_changes=0,
             rejected_messages=0,
             cluster_time_ms=self.log.time_ms,
-            not_ready_reason="",
+            not_ready=None,
             connected=(),
             proposals=0,
             reads=0,

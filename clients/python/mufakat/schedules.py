@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any, Literal
 
 from ._client.base import ClientBase
-from ._connection.unsupported import NOT_UPGRADED, is_unknown
+from ._connection.old_sentences import is_unknown_field
 from ._queueing.schedule_names import check_schedule_name, stored_schedule
 from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import seconds, text
@@ -128,10 +128,11 @@ class Scheduling[Carried = Any]:
         """
         calls, body = self.client.calls, {"name": text(name, "name")}
         try:
-            answer = await calls.ask("queue.unschedule", body | {"queue": self.name}, final=(NOT_UPGRADED,))
+            # A write gets `not_ready` only if some node of the group is too old for it.
+            answer = await calls.ask("queue.unschedule", body | {"queue": self.name}, final=("not_ready",))
             return bool(answer["deleted"])
         except MufakatError as error:
-            if error.detail != NOT_UPGRADED and not is_unknown("queue", error):
+            if error.reason != "not_ready" and not is_unknown_field("queue", error.detail):
                 raise
         # The group has a node of 0.5.0. A schedule's version also depends on its queue, so it protects the others.
         # The loop repeats only if another client has redefined the schedule between the two requests.

@@ -8,10 +8,10 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from .reports import GroupReport, NodeReport, SickReport, describe_partition, describe_too_old, latest_reports
+from .reports import GroupReport, NodeReport, Reason, SickReport, describe_partition, describe_too_old, latest_reports
 
-#: The status of a node from which no response has arrived. That does not show that the node has stopped.
-SILENT = "does not respond"
+#: No response has arrived. That does not show that the node has stopped.
+SILENT = Reason("silent", "does not respond")
 
 
 @dataclass(frozen=True)
@@ -23,6 +23,8 @@ class NodeView:
     status: NodeReport | str
     #: The node's membership in each group: "voter", "learner", "none" (not a member) or "" (unknown).
     memberships: dict[str, str]
+    #: The code for the text in `status`, if `site` has asked the node.
+    no_report_code: str = field(default="", kw_only=True)
 
     @property
     def report(self) -> NodeReport | None:
@@ -65,6 +67,7 @@ class Replica:
             `away` (not responding).
         membership: `voter`, `learner` or `none`.
         known: the node's `/status` of the group; None if the node did not report it.
+        code: the code of `why`.
     """
 
     node: str
@@ -73,6 +76,7 @@ class Replica:
     membership: str
     why: str
     known: GroupReport | None
+    code: str
 
 
 @dataclass(frozen=True)
@@ -82,14 +86,17 @@ class ClusterView[Node: NodeView]:
     unasked: Mapping[str, Collection[str]] = field(default_factory=dict)
 
     @staticmethod
-    def of(statuses: Mapping[str, NodeReport | str]) -> ClusterView[NodeView]:
-        """Builds a view from the report or error text of each node id."""
-        groups = latest_reports(each for each in statuses.values() if not isinstance(each, str))
-        nodes = tuple(
-            NodeView(id, status, {group: state.membership_of(id) for group, state in groups.items()})
-            for id, status in statuses.items()
-        )
-        return ClusterView(nodes, {group: {*state.voters} - {*statuses} for group, state in groups.items()})
+    def of(statuses: Mapping[str, NodeReport | Reason | str]) -> ClusterView[NodeView]:
+        """Builds a view from the report of each node id, or from the reason why there is none."""
+        groups = latest_reports(each for each in statuses.values() if isinstance(each, NodeReport))
+        nodes = []
+        for id, status in statuses.items():
+            memberships = {group: state.membership_of(id) for group, state in groups.items()}
+            if isinstance(status, Reason):
+                nodes.append(NodeView(id, status.text, memberships, no_report_code=status.code))
+            else:
+                nodes.append(NodeView(id, status, memberships))
+        return ClusterView(tuple(nodes), {group: {*state.voters} - {*statuses} for group, state in groups.items()})
 
     @cached_property
     def reports(self) -> dict[str, NodeReport]:
@@ -99,14 +106,14 @@ class ClusterView[Node: NodeView]:
     def away(self) -> dict[str, str]:
         """Why a node has no report, by node id."""
         found = {each.id: each.status for each in self.nodes if isinstance(each.status, str)}
-        return found | {id: f"{SILENT}, but {peer} is connected to it" for id, peer in self.witnesses.items()}
+        return found | {id: f"{SILENT.text}, but {peer} is connected to it" for id, peer in self.witnesses.items()}
 
     @cached_property
     def witnesses(self) -> dict[str, str]:
         """For each silent node that still runs: a node that has a peer connection to it, preferably a leader."""
         known = [(id, state) for id, report in self.reports.items() for state in report.groups.values()]
         known.sort(key=lambda each: each[1].role == "leader")
-        silent = {each.id for each in self.nodes if each.status == SILENT}
+        silent = {each.id for each in self.nodes if each.no_report_code == SILENT.code}
         return {peer: id for id, state in known for peer in state.connected if peer in silent}
 
     @cached_property
@@ -152,10 +159,9 @@ class ClusterView[Node: NodeView]:
     def describe_sick(self) -> list[str]:
         return [f"{each.problem}. {each.evidence}" for each in self.sick.values()]
 
-    def is_own_verdict(self, node_id: str, reason: str) -> bool:
-        """Returns True if the reason why a node is not ready only says that it is sick."""
-        report = self.reports.get(node_id)
-        return report is not None and node_id in report.sick and report.sick[node_id].problem == reason
+    def is_own_verdict(self, node_id: str, code: str) -> bool:
+        """Returns True if the reason with this code only repeats the node's entry in `sick`."""
+        return code == "stuck_disk" and node_id in self.sick_with("stuck_disk")
 
     @cached_property
     def groups(self) -> list[str]:
@@ -171,11 +177,13 @@ class ClusterView[Node: NodeView]:
                 membership = node.memberships.get(group, "none")
                 if isinstance(node.status, str):
                     if membership != "none":
-                        replicas.append(Replica(node.id, group, "away", membership, self.away[node.id], None))
+                        why, code = self.away[node.id], node.no_report_code
+                        replicas.append(Replica(node.id, group, "away", membership, why, None, code))
                 elif group in opened[node.id]:
-                    why = node.status.not_ready.get(group, "")
+                    reason = node.status.reasons.get(group)
+                    why, code = (reason.text, reason.code) if reason else ("", "")
                     state = "removed" if node.memberships.get(group) == "none" else "unready" if why else "running"
-                    replicas.append(Replica(node.id, group, state, membership, why, node.report_of(group)))
+                    replicas.append(Replica(node.id, group, state, membership, why, node.report_of(group), code))
         return replicas
 
     def find(self, node_id: str) -> Node | None:

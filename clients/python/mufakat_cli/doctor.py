@@ -5,10 +5,8 @@ The cluster checks are in `mufakat_cli.findings`. The data directory checks are 
 
 import re
 import sys
-from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -19,10 +17,7 @@ from .errors import SERVER_HINT, CommandFailed
 from .output import visible
 
 if TYPE_CHECKING:
-    from .findings import Finding
-
-#: Maximum number of queues and of schedules that are checked. No cluster can have more.
-QUEUES_MAX = SCHEDULES_MAX = 100_000
+    from .findings.finding import Finding
 
 
 @click.command("doctor")
@@ -60,33 +55,9 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
 def _check_cluster(cluster: Cluster) -> tuple[list[Finding], str]:
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
-    from .findings import findings_of, is_cache_ready
-    from .queue.schedules import PAGE_MAX as SCHEDULES_PAGE_MAX
-    from .site import NodeResponses, Site, view_of
+    from .findings import findings_in
+    from .findings.survey import survey_of
 
-    async def ask() -> tuple[list[NodeResponses], tuple[str, ...]]:
-        async with Site(cluster.connection_info) as site:
-            status, elections = await site.ask_all("node.status", "node.elections")
-            limits: NodeResponses = {}
-            # Only an admin may read the limits.
-            with suppress(CommandFailed):
-                (limits,) = await site.ask_all("admin.limits")
-            eviction: NodeResponses = {}
-            if is_cache_ready(status):
-                with suppress(CommandFailed):
-                    (eviction,) = await site.ask_all("cache.eviction")
-            return [status, elections, limits, eviction], site.groups
-
-    (status, elections, limits, eviction), groups = cluster.finish(ask())
-    queues: list[Mapping[str, Any]] = []
-    schedules: list[Mapping[str, Any]] = []
-    # If the queue group is unavailable, skip its checks. The other findings explain the cause.
-    with suppress(CommandFailed):
-        queues = cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"]
-        if any(queue.get("skipped_runs_total") for queue in queues):
-            listed = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX, page_max=SCHEDULES_PAGE_MAX)
-            schedules = listed["schedules"]
-    addresses = cluster.connection_info.addresses
-    found = findings_of(status, elections, queues, addresses, groups, limits, schedules, eviction)
-    ready = {member.node for member in view_of(status).replicas if member.state == "running"}
-    return found, f"Nothing is wrong: {len(ready)} nodes respond and are ready."
+    survey = survey_of(cluster)
+    ready = {member.node for member in survey.view.replicas if member.state == "running"}
+    return findings_in(survey), f"Nothing is wrong: {len(ready)} nodes respond and are ready."

@@ -42,6 +42,15 @@ class GroupReport(Struct, frozen=True):
     life: str | None = None
     #: Why the node last gave up its leadership over a blocked link. It stays until the process ends.
     step_down_reason: str = ""
+    #: Its term at that time, or 0. Use `last_step_down_term`, because a node of 0.5.0 omits this field.
+    step_down_term: int = 0
+
+    @property
+    def last_step_down_term(self) -> int:
+        # Imported late, so that the server's commands start without the library.
+        from mufakat._connection.old_sentences import step_down_term
+
+        return self.step_down_term or step_down_term(self.step_down_reason)
 
     def membership_of(self, node_id: str) -> str:
         return "voter" if node_id in self.voters else "learner" if node_id in self.learners else "none"
@@ -81,6 +90,30 @@ class SickReport(Struct, frozen=True):
     advice: str
 
 
+class OverloadReport(Struct, frozen=True):
+    """The reason why a node pauses often."""
+
+    cause: str
+    problem: str
+    evidence: str
+    advice: str
+
+
+class Pauses(Struct, frozen=True):
+    """The recent pauses of a node's event loop."""
+
+    total_ms: int = 0
+
+
+class Reason(Struct, frozen=True):
+    """Why a node is not ready, or has sent no response. The text may change, so decide only by the code."""
+
+    code: str
+    text: str = ""
+    #: A number that grows while the node advances in this step, or None if the step is not measured.
+    progress: int | None = None
+
+
 class NodeReport(Struct, frozen=True):
     """The response of `/status`. A node of an earlier release omits the fields that are newer."""
 
@@ -104,8 +137,8 @@ class NodeReport(Struct, frozen=True):
     #: The cause and the fix for each peer to which the cluster secret, TLS or a release prevents a connection.
     peer_refusals: dict[str, str] = {}
     #: The recent pauses of the event loop, and their cause if the node is overloaded.
-    pauses: dict[str, Any] = {}
-    overload: dict[str, Any] | None = None
+    pauses: Pauses = Pauses()
+    overload: OverloadReport | None = None
     #: The sick nodes that this node knows, by id. They may include the node itself.
     sick: dict[str, SickReport] = {}
     partition: PartitionReport | None = None
@@ -113,6 +146,8 @@ class NodeReport(Struct, frozen=True):
     groups: dict[str, GroupReport] = {}
     #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}
+    #: The same reasons without their texts. Use `reasons`, because a node of 0.5.0 omits this field.
+    not_ready_codes: dict[str, Reason] = {}
     #: The groups whose data the node rejects as damaged, each with a description of the damage.
     refused: dict[str, str] = {}
     #: By group: the newer release that its data needs.
@@ -131,6 +166,20 @@ class NodeReport(Struct, frozen=True):
         """All groups of the node, also those that have unusable data or have not started yet."""
         return frozenset((*self.groups, *self.not_ready))
 
+    @property
+    def reasons(self) -> dict[str, Reason]:
+        """The reasons why the node is not ready, by group."""
+        found = {}
+        for group, text in self.not_ready.items():
+            if sent := self.not_ready_codes.get(group):
+                code, progress = sent.code, sent.progress
+            else:
+                from mufakat._connection.old_sentences import not_ready_code
+
+                code, progress = not_ready_code(text, is_too_new=group in self.too_new)
+            found[group] = Reason(code, text, progress)
+        return found
+
     def is_ready(self, group: str) -> bool:
         return group in self.groups and group not in self.not_ready
 
@@ -141,8 +190,11 @@ class NodeReport(Struct, frozen=True):
 
     @property
     def is_disk_full(self) -> bool:
-        return any(why.startswith("the disk is full") for why in self.not_ready.values())
+        return any(reason.code == "disk_full" for reason in self.reasons.values())
 
+
+#: The report of each node, by id.
+Reports = Mapping[str, NodeReport]
 
 # Build the decoder at import, because msgspec crashes if several threads first use a type at the same time.
 Decoder(NodeReport)

@@ -14,7 +14,8 @@ from typing import Any
 
 from msgspec import convert
 
-# A live view may need this module only after an upgrade has replaced its file.
+# A live view may need these modules only after an upgrade has replaced their files.
+import mufakat._connection.old_sentences
 import mufakat._connection.sessions  # noqa: F401
 from mufakat._connection.ca_file import ca_file_of
 from mufakat._connection.connector import Connector, NotUpgraded
@@ -26,7 +27,7 @@ from .advice import suggest
 from .cluster_view import SILENT, ClusterView, NodeView
 from .connection import ConnectionInfo
 from .errors import TOKEN_WANTED, BadUsage, CommandFailed, NoCluster, UnknownOutcome
-from .reports import NodeReport
+from .reports import NodeReport, Reason
 
 #: A node that does not respond within this time is shown as `away`.
 RESPONSE_SECONDS = 2.0
@@ -37,16 +38,17 @@ RELAY_SECONDS = 0.5
 #: Maximum number of nodes that are tried in turn as the gateway.
 GATEWAYS_MAX = 2
 
-#: The start of the text for a node that the gateway rejects, or that rejects the token.
-RUNS_UNQUERIED = "runs, but cannot be queried"
-#: The start of the text for a node whose response is an error.
-RETURNS_ERROR = "returns an error"
-
 _ERRORS_BY_STATUS = {400: BadUsage, 503: NoCluster, 504: UnknownOutcome}
 _HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name. Add it to MUFAKAT_ALLOWED_HOSTS."}
 
-#: The response of each node, by node id. A text says why there is none, and follows the node's name in a sentence.
-NodeResponses = Mapping[str, dict[str, Any] | str]
+#: A node's response, or the reason why there is none. Its text follows the node's name in a sentence. The codes are:
+#:
+#:     silent        no response has arrived
+#:     unqueried     the node runs, but the gateway rejects it, or it rejects the token
+#:     error         the response is an error
+#:     other_node    another node responds at its address
+NodeResponse = dict[str, Any] | Reason
+NodeResponses = Mapping[str, NodeResponse]
 
 
 class ClockOffset:
@@ -125,7 +127,7 @@ class Site:
             NoCluster: no node can be reached.
             CommandFailed: the token is invalid or does not allow an operation.
         """
-        answers: dict[str, list[dict[str, Any] | str]] = {}
+        answers: dict[str, list[NodeResponse]] = {}
         for _ in range(GATEWAYS_MAX):
             gateway = await self._open_gateway()
             nodes = sorted(gateway.nodes)
@@ -137,7 +139,7 @@ class Site:
             }
             found = await asyncio.gather(*(self._ask(gateway, node, operations, body, added[node]) for node in added))
             answers = dict(sorted((answers | dict(zip(added, found, strict=True))).items()))
-            if not isinstance(answers.get(gateway.node, [None])[0], str):
+            if not isinstance(answers.get(gateway.node, [None])[0], Reason):
                 break
             # The gateway itself does not respond, so it cannot relay. Try another node.
             await asyncio.gather(gateway.close(), *(each.close() for each in self._streams.values()))
@@ -182,28 +184,32 @@ class Site:
 
     async def _ask(
         self, gateway: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any], via: str = ""
-    ) -> list[dict[str, Any] | str]:
+    ) -> list[NodeResponse]:
         """Returns the responses of one node, in the order of the operations."""
         stream = gateway if node == gateway.node else self._streams.get(node)
         try:
             if stream is None or not stream.is_open:
                 stream = self._streams[node] = await self._reach(gateway, node, via)
             if stream.node != node:
-                return [f"is not at its address: {stream.node} responds there"] * len(operations)
+                why = f"is not at its address: {stream.node} responds there"
+                return [Reason("other_node", why)] * len(operations)
             sent_s = time.time()
             asked = (stream.ask(operation, body, None, RESPONSE_SECONDS) for operation in operations)
             answers = await asyncio.gather(*asked)
         except (NodeLost, Unreachable, NoWebSocket) as error:
             if isinstance(error, NotRelayed) and error.is_running:
-                why = f'{RUNS_UNQUERIED}. {via or gateway.node} reports: "{str(error).rstrip(".")}"'
-                return [why] * len(operations)
+                why = f'runs, but cannot be queried. {via or gateway.node} reports: "{str(error).rstrip(".")}"'
+                return [Reason("unqueried", why)] * len(operations)
             return [SILENT] * len(operations)
         for operation, response in zip(operations, answers, strict=True):
             if operation == "node.elections" and response.status == 200:
                 self.clocks.setdefault(node, ClockOffset()).add(sent_s, response.body["now"], time.time())
             if response.status in (401, 403):
                 raise CommandFailed(str(response.body["detail"]), response.body)
-        return [each.body if each.status == 200 else f"{RETURNS_ERROR}: {each.body['detail']}" for each in answers]
+        return [
+            each.body if each.status == 200 else Reason("error", f"returns an error: {each.body['detail']}")
+            for each in answers
+        ]
 
     async def _reach(self, gateway: WebSocketLink, node: str, via: str) -> WebSocketLink:
         """Returns a relayed or a direct stream to the node. Raises the error of the relay if neither opens."""
@@ -283,8 +289,14 @@ async def _close_others(trying: Sequence[asyncio.Task[WebSocketLink]], kept: Web
 
 def view_of(status: NodeResponses) -> ClusterView[NodeView]:
     """Converts the responses to `node.status`."""
-    return ClusterView.of(convert(status, dict[str, NodeReport | str]))
+    reports = reports_of(status, NodeReport)
+    return ClusterView.of({id: each if isinstance(each, Reason) else reports[id] for id, each in status.items()})
 
 
-def _members_in(response: Mapping[str, Any] | str) -> Iterable[str]:
-    return () if isinstance(response, str) else response.get("members", ())
+def reports_of[Report](responses: NodeResponses, kind: type[Report]) -> dict[str, Report]:
+    """Converts the responses to an operation. Omits the nodes that have sent none."""
+    return {node: convert(each, kind) for node, each in responses.items() if not isinstance(each, Reason)}
+
+
+def _members_in(response: NodeResponse) -> Iterable[str]:
+    return () if isinstance(response, Reason) else response.get("members", ())

@@ -58,7 +58,7 @@ def _print(view: ClusterView[NodeView]) -> None:
     for node, report in reports.items():
         if partition := describe_partition(report):
             click.echo(visible(advice(f"{node} {partition}. {heal_advice(report)}")))
-    reasons = (f"{_label(it)}: {it.why}" for it in members if it.why and not view.is_own_verdict(it.node, it.why))
+    reasons = (f"{_label(it)}: {it.why}" for it in members if it.why and not view.is_own_verdict(it.node, it.code))
     for reason in dict.fromkeys(reasons):
         click.echo(visible(advice(reason)))
     for node, report in reports.items():

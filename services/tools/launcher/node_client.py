@@ -70,7 +70,8 @@ class NodeClient:
             return "does not answer"
         if status == TLS_FAILED:
             return Denial(f"runs, but {answer['detail']}")
-        if status == 400 and "HTTPS" in str(answer.get("detail")):
+        # This request has no parameters, so a node can only object to its scheme.
+        if answer.get("reason") == "bad_request":
             return Denial("requires TLS: use https://, and set MUFAKAT_TLS_CA for a private CA")
         if status in (401, 403) and not self.access.token:
             return Denial("needs an admin token: set MUFAKAT_TOKEN")

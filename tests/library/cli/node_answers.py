@@ -2,11 +2,21 @@
 
 from typing import Any
 
+from msgspec import convert
+
+from mufakat_cli.cluster_view import SILENT
+from mufakat_cli.findings import findings_in
+from mufakat_cli.findings.elections import ElectionsReport
+from mufakat_cli.findings.limits import EvictionReport, LimitsReport
+from mufakat_cli.findings.queues import ScheduleRow
+from mufakat_cli.findings.survey import Survey
+from mufakat_cli.queue.rows import QueueRow
+from mufakat_cli.site import NodeResponse, reports_of, view_of
 from mufakat_server.raft.health.sickness import Cause, Sickness
 
 NODES = ("a", "b", "c")
 LOCAL = ("http://127.0.0.1:8000",)
-Answers = dict[str, dict[str, Any] | str]
+Answers = dict[str, NodeResponse]
 
 
 def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: Any) -> dict[str, Any]:
@@ -30,6 +40,21 @@ def elections(now: float = 1_000.0, count: int = 1, first_step: str = "leader_lo
     return {"now": now, "groups": {"lock": {"elections": held}}}
 
 
-AWAY = "does not respond"
+def findings_of(status, elections, queues, addresses, groups, limits=None, schedules=(), eviction=None):
+    """Returns the findings of `doctor` for these untyped responses."""
+    survey = Survey(
+        view=view_of(status),
+        addresses=addresses,
+        groups=groups,
+        elections=reports_of(elections, ElectionsReport),
+        limits=reports_of(limits or {}, LimitsReport).values(),
+        eviction=reports_of(eviction or {}, EvictionReport).values(),
+        queues=convert(queues, list[QueueRow]),
+        schedules=convert(schedules, list[ScheduleRow]),
+    )
+    return findings_in(survey)
+
+
+AWAY = SILENT
 LEADERLESS = status(leader=None, not_ready={"lock": "no leader is known"})
 DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"}}

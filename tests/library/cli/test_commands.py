@@ -22,6 +22,7 @@ import mufakat
 from mufakat_cli import COMMANDS
 from mufakat_cli import connection as asking
 from mufakat_cli import output as showing
+from mufakat_cli.cluster_view import SILENT
 from mufakat_cli.commands import DATA, AllCommands, choose
 from mufakat_cli.errors import CommandFailed
 from mufakat_cli.lock.wait_graph import WaitGraph
@@ -577,10 +578,10 @@ def test_unreachable_member_is_listed_in_the_status():
         members = {"voters": ["a", "b", "c"], "learners": []}
         return {"role_name": role, "term": term, "leader": leader, "commit_index": 1, **members}
 
-    told: dict[str, dict[str, Any] | str] = {
+    told = {
         "a": {"id": "a", "groups": {"lock": group("follower", 2, "b")}, "not_ready": {"lock": "5 behind"}},
         "b": {"id": "b", "groups": {"lock": group("leader", 2, "b")}, "refused": {"cache": "damaged"}},
-        "c": "does not respond",
+        "c": SILENT,
         "d": {"id": "d", "groups": {"lock": group("follower", 1, "c")}},
     }
 

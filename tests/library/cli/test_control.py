@@ -16,13 +16,23 @@ from mufakat._connection.link import Answer, NodeLost
 from mufakat_cli import status as status_command
 from mufakat_cli.commands import DATA
 from mufakat_cli.control import heal, partition, transfer_leader
-from mufakat_cli.findings import ELECTIONS_MANY, findings_of
+from mufakat_cli.findings.elections import ELECTIONS_MANY
 from mufakat_cli.output import console
 from mufakat_cli.site import Site
 from mufakat_cli.watch import Sample, WatchView
 from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.services.operations import partitions
-from tests.library.cli.node_answers import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
+from tests.library.cli.node_answers import (
+    AWAY,
+    DAMAGED,
+    LEADERLESS,
+    LOCAL,
+    NODES,
+    Answers,
+    elections,
+    findings_of,
+    status,
+)
 
 NEW = status(partitions_allowed=True)
 CUT = {**LEADERLESS, "partitions_allowed": True, "partition": {"active": True, "seconds_left": 42.5}}

@@ -12,13 +12,25 @@ from click.testing import CliRunner
 
 from mufakat_cli.commands import DATA
 from mufakat_cli.connection import ConnectionInfo
-from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
+from mufakat_cli.findings.elections import ELECTIONS_MANY
+from mufakat_cli.findings.queues import DEAD_LETTERS_MANY
+from mufakat_cli.reports import Reason
 from mufakat_cli.site import Site, view_of
 from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.admission.reasons import GROUP_EXISTS, other_disk, reverted
 from mufakat_server.raft.node import blocked_links
 from tests.helpers import serving
-from tests.library.cli.node_answers import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
+from tests.library.cli.node_answers import (
+    AWAY,
+    DAMAGED,
+    LEADERLESS,
+    LOCAL,
+    NODES,
+    Answers,
+    elections,
+    findings_of,
+    status,
+)
 from tests.library.scripted import ScriptedNode, scripted
 from tests.raft.storage.builders import filled, segments
 from tests.services.base.version_tools import write_raised
@@ -37,7 +49,7 @@ def findings(
     dead_fullness: float = 0.5,
     addresses: tuple[str, ...] = LOCAL,
     groups: tuple[str, ...] = ("lock",),
-    **nodes: dict[str, Any] | str,
+    **nodes: dict[str, Any] | Reason,
 ) -> str:
     """Returns the findings for a cluster that is healthy except for the given changes."""
     answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
@@ -204,7 +216,10 @@ def test_one_ready_node_proves_that_its_group_works():
 @pytest.mark.parametrize(
     ("d", "what"),
     [
-        ("is not at its address: x responds there", "d is not at its address: x responds there."),
+        (
+            Reason("other_node", "is not at its address: x responds there"),
+            "d is not at its address: x responds there.",
+        ),
         (status(), "d is not connected to the leader of `lock`."),
     ],
 )
@@ -235,14 +250,16 @@ def test_node_behind_a_blocked_link_gets_advice_on_the_network():
     assert why in found.what and found.advice.startswith("Lower the MTU")
 
 
+@pytest.mark.parametrize("has_field", [True, False], ids=["current", "0.5.0"])
 @pytest.mark.parametrize(("term", "is_cause"), [(2, True), (ELECTIONS_MANY + 7, False)])
-def test_only_a_step_down_before_one_of_the_elections_explains_them(term, is_cause):
+def test_only_a_step_down_before_one_of_the_elections_explains_them(term, is_cause, has_field):
     former = status()
-    former["groups"]["lock"]["step_down_reason"] = f"in term {term}, no large message has reached a, c for 5 s"
+    former["groups"]["lock"] |= {"step_down_term": term} if has_field else {}
+    former["groups"]["lock"]["step_down_reason"] = why = "any text" if has_field else f"in term {term}, no large"
 
     (found,) = findings_of({"a": status(), "b": former}, {"a": elections(count=ELECTIONS_MANY)}, [], LOCAL, ["lock"])
 
-    assert (f"b stepped down in term {term}, no large message" in found.advice) == is_cause
+    assert (f"b stepped down {why}" in found.advice) == is_cause
 
 
 def test_wiped_node_gets_no_advice_to_wait():
@@ -261,12 +278,12 @@ def test_wiped_node_gets_no_advice_to_wait():
 
 @pytest.mark.parametrize(("why", "last_index"), [(GROUP_EXISTS, 0), (reverted(""), 9)], ids=["lost", "reverted"])
 def test_cause_is_reported_although_the_group_has_no_leader(why, last_index):
-    waiting = status(leader=None, not_ready={"lock": why})
+    waiting = status(leader=None, not_ready={"lock": "any text"}, not_ready_codes={"lock": {"code": why.code}})
     waiting["groups"]["lock"]["last_index"] = last_index
 
     found = findings(default=waiting, c=AWAY)
 
-    assert why in found
+    assert "any text" in found
     assert "`lock` rejects all requests" in found
 
 
@@ -326,7 +343,7 @@ def test_no_advice_starts_a_node_that_is_known_to_run(seed):
     for name, kind in kinds.items():
         report = status(leader, names, not_ready={} if leader else {"lock": "no leader is known"})
         report["groups"]["lock"] |= {"role_name": "leader" if name == leader else "follower", "connected": running}
-        answers[name] = {"responds": report, "error": "returns an error: It failed."}.get(kind, AWAY)
+        answers[name] = {"responds": report, "error": Reason("error", "returns an error: It failed.")}.get(kind, AWAY)
 
     found = findings_of(answers, {}, [], LOCAL, ["lock"])
 
@@ -364,7 +381,7 @@ async def test_other_node_at_a_members_address_is_detected():
         async with Site(ConnectionInfo((node.address,), None)) as site:
             (answers,) = await site.ask_all("node.status")
 
-    assert answers["d"] == "is not at its address: n responds there"
+    assert answers["d"] == Reason("other_node", "is not at its address: n responds there")
     assert isinstance(answers["n"], dict)
 
 

@@ -29,7 +29,7 @@ mufakat._values.losses mufakat._values.parts mufakat._values.pydantic_dataclasse
 mufakat._connection mufakat._connection.async_socket mufakat._connection.blocking_* mufakat._connection.breaker
 mufakat._connection.ca_file mufakat._connection.calls mufakat._connection.connector mufakat._connection.frames
 mufakat._connection.link mufakat._connection.nodes mufakat._connection.other_clusters mufakat._connection.tcp
-mufakat._connection.unsupported mufakat._connection.waiters mufakat._connection.websocket
+mufakat._connection.old_sentences mufakat._connection.waiters mufakat._connection.websocket
 mufakat_cli mufakat_cli.advice mufakat_cli.commands mufakat_cli.connection mufakat_cli.entry
 mufakat_cli.errors mufakat_cli.listings mufakat_cli.output mufakat_cli.text mufakat_cli.values
 """
@@ -39,7 +39,8 @@ GROUPS = {
     "lock": "mufakat_cli.lock mufakat_cli.lock.acquiring mufakat_cli.lock.commands mufakat_cli.lock.periods "
     "mufakat_cli.lock.wait_graph",
     "queue": "mufakat_cli.queue mufakat_cli.queue.admin mufakat_cli.queue.commands mufakat_cli.queue.groups "
-    "mufakat_cli.queue.limits mufakat_cli.queue.moves mufakat_cli.queue.schedules mufakat_cli.queue.sets",
+    "mufakat_cli.queue.limits mufakat_cli.queue.moves mufakat_cli.queue.rows mufakat_cli.queue.schedules "
+    "mufakat_cli.queue.sets",
 }
 TABLES = "rich.console rich.table rich.tree"
 LOCKS = "mufakat.locks mufakat._locking* mufakat._connection.subscription"

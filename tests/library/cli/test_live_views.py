@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from mufakat_cli.cluster_view import SILENT
 from mufakat_cli.elections import render_election
 from mufakat_cli.output import console
 from mufakat_cli.timeline import elections_of
@@ -34,7 +35,7 @@ def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, 
 
 #: The clock of `c` is an hour ahead.
 TOLD = {
-    "a": "does not respond",
+    "a": SILENT,
     "b": remembered(
         100.0, 90.0, 50, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 20, "b"), ("committed", 50, "b")
     ),
@@ -113,7 +114,7 @@ def test_rates_are_summed_and_latency_is_the_maximum_over_nodes():
     first = {"columns": {"lock.requests_per_s": [1.0, 2.0], "lock.write_p99_ms": [9.0, 5.0], "lock.held": [3, 3]}}
     second = {"columns": {"lock.requests_per_s": [4.0], "lock.write_p99_ms": [None], "lock.held": [3], "lag": [1.0]}}
 
-    found = figures_of({"a": first, "b": second, "c": "does not respond"})
+    found = figures_of({"a": first, "b": second, "c": SILENT})
 
     assert {"lock": {"requests_per_s": 6.0, "write_p99_ms": 5.0, "held": 3}} == found
 

@@ -10,8 +10,9 @@ from click.testing import CliRunner
 
 import mufakat
 from mufakat.testing import simulated_cluster
-from mufakat_cli import findings, top
+from mufakat_cli import top
 from mufakat_cli.commands import DATA
+from mufakat_cli.findings import queues as queue_checks
 from mufakat_server.services.queue import listing
 from tests.cluster.tools import ask, single_node, wait_raised, wait_until
 
@@ -74,7 +75,7 @@ def printed(port: int, *arguments: str) -> str:
 
 
 def test_doctor_finds_the_blocked_schedule(port, monkeypatch):
-    monkeypatch.setattr(findings, "BLOCKED_SCHEDULE_SECONDS", 0)
+    monkeypatch.setattr(queue_checks, "BLOCKED_SCHEDULE_SECONDS", 0)
 
     assert "The schedule `z` skips its runs" in printed(port, "doctor")
 

@@ -9,12 +9,13 @@ import click
 import pytest
 
 from mufakat_cli import top
-from mufakat_cli.findings import LIMITED_SECONDS, findings_of
+from mufakat_cli.findings.queues import LIMITED_SECONDS
 from mufakat_cli.output import console
 from mufakat_cli.queue import worker
 from mufakat_cli.queue.limits import in_words, rate_of, rate_text
 from mufakat_cli.queue.sets import find_held_back
 from mufakat_server.services.queue.delivery.views import LimitName
+from tests.library.cli.node_answers import findings_of
 from tests.library.scripted import scripted
 
 #: A row of a new node, for a queue without limits.

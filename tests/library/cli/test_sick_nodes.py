@@ -9,12 +9,23 @@ from click.testing import CliRunner
 
 from mufakat_cli import status as status_command
 from mufakat_cli.commands import DATA
-from mufakat_cli.findings import ELECTIONS_MANY, Finding, findings_of
+from mufakat_cli.findings.elections import ELECTIONS_MANY
+from mufakat_cli.findings.finding import Finding
 from mufakat_cli.output import console
 from mufakat_cli.site import view_of
 from mufakat_cli.watch import Sample, WatchView
 from mufakat_server.raft.health.sickness import CAUSES, Cause
-from tests.library.cli.node_answers import AWAY, LEADERLESS, LOCAL, NODES, Answers, elections, sick, status
+from tests.library.cli.node_answers import (
+    AWAY,
+    LEADERLESS,
+    LOCAL,
+    NODES,
+    Answers,
+    elections,
+    findings_of,
+    sick,
+    status,
+)
 from tests.services.operations.overload_reports import overloaded
 
 SLOWED = {"active": False, "seconds_left": 42.5, "delay_ms": 150}

@@ -9,13 +9,12 @@ from click.testing import CliRunner
 
 from mufakat_cli.commands import DATA
 from mufakat_cli.connection import ConnectionInfo
-from mufakat_cli.findings import findings_of
 from mufakat_cli.site import Site
 from mufakat_server.common.net.tls import Tls
 from mufakat_server.services.cli.main import main
 from tests.cluster.tools import free_port
 from tests.helpers import serving
-from tests.library.cli.node_answers import LEADERLESS, LOCAL
+from tests.library.cli.node_answers import LEADERLESS, LOCAL, findings_of
 from tests.library.scripted import ScriptedNode
 from tests.tls import Authority, serving_tls
 

@@ -15,6 +15,7 @@ from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.admission.cluster_id import ClusterId
 from mufakat_server.raft.core.types import Configuration, Role
+from mufakat_server.raft.readiness import Reason
 from mufakat_server.raft.reporting.status import NodeStatus
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.damaged import DamagedGroup
@@ -52,7 +53,7 @@ def make_node(
         group=group,
         applied_index=119,
         cluster_time_ms=5_000,
-        not_ready_reason=not_ready,
+        not_ready=Reason("no_leader", not_ready) if not_ready else None,
         connected=("node2",),
         proposals=0,
         reads=0,
@@ -138,6 +139,19 @@ async def test_readyz_returns_503_with_a_reason_for_each_unready_group():
     assert (status, answer["ok"], answer["reason"]) == (503, False, "not_ready")
     assert answer["reasons"] == {"queue": "no leader is known", "cache": "has not started yet"}
     assert "queue: no leader is known" in answer["detail"]
+
+
+async def test_status_has_a_code_beside_each_reason():
+    app = make_app(make_node("lock"), make_node("queue", not_ready="any text"), make_node("cache"))
+    del app[CONTEXT].nodes["cache"]
+
+    _, answer = await get_json(app, "/status")
+
+    assert answer["not_ready"] == {"queue": "any text", "cache": "has not started yet"}
+    assert answer["not_ready_codes"] == {
+        "queue": {"code": "no_leader", "progress": None},
+        "cache": {"code": "not_started", "progress": None},
+    }
 
 
 async def test_status_reports_the_node_and_each_group():

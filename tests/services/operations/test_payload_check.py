@@ -7,13 +7,13 @@ from unittest.mock import patch
 import aiohttp
 import pytest
 
-from mufakat_cli.findings import findings_of
 from mufakat_server.raft.storage import DiskFull
 from mufakat_server.services.operations import maintenance
 from mufakat_server.services.protocols.http.stream.outbox import Outbox
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.recovery import payload_repair
 from mufakat_server.services.tools.launcher.recovery.payload_repair import repair_payloads
+from tests.library.cli.node_answers import findings_of
 from tests.services.queue.backlog import backlog_of, text
 
 pytestmark = pytest.mark.long

@@ -155,7 +155,7 @@ class Calls:
             undo: called with a response that arrives after the call was cancelled, for example to release a lock.
             each: the timeout of one attempt, in addition to `wait`. After a timeout, the next node is tried. By
                 default, the call stays with a slow node until that node fails or is silent.
-            final: error reasons or details that are not retried, although a later attempt might succeed.
+            final: error reasons that are not retried, although a later attempt might succeed.
             first: the attempt that the caller has already made with `key`. Its time counts against the timeout.
 
         Raises:
@@ -247,7 +247,7 @@ class Calls:
                         other = await self.nodes.find_other(group, failures.full_nodes)
                     if tried is not None and other is None:
                         pause_s = failures.pause_after(attempt, tried, body, wait)
-                        if pause_s is None or tried.error.reason in final or tried.error.detail in final:
+                        if pause_s is None or tried.error.reason in final:
                             break
                         # A sync client cancels the calls that outlast its close, which would hide their outcome.
                         await self.nodes.wait_closed(pause_s)

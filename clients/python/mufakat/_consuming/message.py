@@ -14,7 +14,7 @@ from .._client.base import ClientBase
 from .._client.hooks import Ask, ask_observed
 from .._client.isolation import Isolation
 from .._connection.calls import Calls
-from .._connection.unsupported import is_unknown
+from .._connection.old_sentences import is_unknown_field
 from .._runtime.awaiting import AwaitCheck, methods_must_be_awaited
 from .._runtime.tasks import Body
 from .._values.arguments import seconds, several, text
@@ -562,7 +562,7 @@ async def _settle(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str
     try:
         return await ask(operation, body)
     except Refused as error:
-        if is_unknown("interrupted", error):
+        if is_unknown_field("interrupted", error.detail):
             # A node of 0.5.0 does not know the field. With `unseen`, the job uses no attempt there either.
             return await ask(operation, _without(body, "interrupted"))
         if error.reason != "bad_request" or "hold" not in body:

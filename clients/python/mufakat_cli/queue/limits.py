@@ -55,14 +55,11 @@ def in_words(limit: str) -> str:
 
 
 def limit_of(queue: Mapping[str, Any]) -> str | None:
-    """Returns the limit that holds back the oldest ready message.
+    """Returns the limit that holds back the oldest ready message."""
+    # Imported late, so that `--help` stays fast.
+    from .rows import row_of
 
-    The order within a message group is no limit in this sense, unless the queue has other limits.
-    """
-    if queue["ready"] and queue.get("settings", {}).get("paused"):
-        return "paused"
-    limit: str | None = queue.get("limited_by")
-    return None if limit == "group_concurrency" and not _has_limits(queue) else limit
+    return row_of(queue).limit
 
 
 def is_stopped(queue: Mapping[str, Any]) -> bool:
@@ -73,13 +70,10 @@ def is_stopped(queue: Mapping[str, Any]) -> bool:
 
 def is_held_back(queue: Mapping[str, Any]) -> bool:
     """Returns True if a limit explains why a consumer got no message. The limit may have opened since then."""
-    return bool(limit_of(queue) or (queue["ready"] and _has_limits(queue)))
+    from .rows import row_of
 
-
-def _has_limits(queue: Mapping[str, Any]) -> bool:
-    settings = queue["settings"]
-    is_set = any(map(settings.get, ("concurrency", *RATES))) or settings.get("group_concurrency", 1) != 1
-    return is_set or bool(queue.get("exceptions"))
+    row = row_of(queue)
+    return bool(row.limit or (row.ready and row.has_limits))
 
 
 def held_back(queue: Mapping[str, Any], response: Mapping[str, Any] | None = None) -> Conflict:

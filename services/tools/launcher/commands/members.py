@@ -301,7 +301,7 @@ def _responding(backend: Backend, members: list[LocalNode], node_id: str) -> lis
     silent = [member for member in members if member.report is None and member.process.is_running]
     reachable = [member for member in members if member.report is not None]
     if not reachable and silent:
-        raise ClusterError(f"{silent[0].id}: {silent[0].reasons()['']}")
+        raise ClusterError(f"{silent[0].id}: {silent[0].reasons()[''].text}")
     # Try connected members first. Removed nodes have old member lists, and `node_id` may exit when it is removed.
     reachable.sort(key=lambda member: (bool(member.fault), member.id == node_id, member.is_removed))
     return [backend.client(member.node) for member in reachable]

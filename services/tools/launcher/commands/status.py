@@ -7,7 +7,7 @@ from typing import Any
 
 from mufakat_cli.advice import command_line
 from mufakat_cli.output import NONE, in_bytes
-from mufakat_cli.reports import status_cells, status_of_node
+from mufakat_cli.reports import Reason, status_cells, status_of_node
 from mufakat_cli.version import differing
 from mufakat_server.common.settings.parsers import join_address
 from mufakat_server.services.base.version import VERSION
@@ -66,10 +66,14 @@ def _json_row(backend: Backend, view: LocalView, member: LocalNode) -> dict[str,
         address=_address(backend, member),
         pid=_pid(member),
         state=state_of(member),
-        reasons=member.reasons() if member.process.is_running or member.report else {},
+        reasons={group: why.text for group, why in _reasons(member).items()},
         sick=view.sick.get(member.id),
         exit=asdict(ended) if (ended := _exit(backend, member)) else None,
     )
+
+
+def _reasons(member: LocalNode) -> dict[str, Reason]:
+    return member.reasons() if member.process.is_running or member.report else {}
 
 
 def _exit(backend: Backend, member: LocalNode) -> Exit | None:
@@ -99,11 +103,9 @@ def _remarks(backend: Backend, view: LocalView) -> list[str]:
     """Returns the notes below the table, such as reasons why nodes are not ready, and the free disk space."""
     remarks = [*view.describe_refusals(), *view.describe_sick()]
     for member in view.nodes:
-        reasons = member.reasons() if member.process.is_running or member.report else {}
-        too_new = member.report.too_new if member.report else {}
-        reasons = {group: why for group, why in reasons.items() if group not in too_new}
-        reasons = {group: why for group, why in reasons.items() if not view.is_own_verdict(member.id, why)}
-        remarks += [f"{member.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
+        reasons = {group: why for group, why in _reasons(member).items() if why.code != "too_new"}
+        reasons = {group: why for group, why in reasons.items() if not view.is_own_verdict(member.id, why.code)}
+        remarks += [f"{member.id}{', ' + group if group else ''}: {why.text}" for group, why in reasons.items()]
         if member.report and member.report.partition and not member.fault:
             remarks.append(f"{member.id}: {member.describe_absence()}")
         if member.is_removed and member.process.is_running:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from mufakat_cli.cluster_view import ClusterView, NodeView
-from mufakat_cli.reports import GroupReport, NodeReport, latest_reports
+from mufakat_cli.reports import GroupReport, NodeReport, Reason, latest_reports
 from mufakat_server.common.settings.parsers import parse_address
 from mufakat_server.services.server.process_file import probe_lock
 
@@ -33,16 +33,16 @@ class LocalNode(NodeView):
     def absence(self) -> str:
         return self.process.state if self.process.state in ("stopped", "dead") else self.fault
 
-    def reasons(self) -> dict[str, str]:
+    def reasons(self) -> dict[str, Reason]:
         """Returns the reasons why the node is not ready, by group. Ignores groups from which it was removed.
 
         The key "" holds a reason that applies to the whole node, for example that the node does not respond.
         """
         if self.fault:
-            return {"": self.describe_absence()}
+            return {"": Reason(self.fault, self.describe_absence())}
         if isinstance(self.status, str):
-            return {"": self.status}
-        return {group: why for group, why in self.status.not_ready.items() if self.memberships.get(group) != "none"}
+            return {"": Reason("no_report", self.status)}
+        return {group: why for group, why in self.status.reasons.items() if self.memberships.get(group) != "none"}
 
 
 #: The nodes of the topology come first.

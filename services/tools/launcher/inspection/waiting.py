@@ -1,13 +1,13 @@
 """Polls nodes until they reach a state, and raises a descriptive error if they stop making progress."""
 
 import contextlib
-import re
 import textwrap
 import time
 from collections.abc import Callable, Container, Iterator, Sequence, Sized
 from math import inf
 
-from mufakat_server.services.server.reading_progress import READING, REPORT_SECONDS, parse_reading
+from mufakat_cli.reports import Reason
+from mufakat_server.services.server.reading_progress import READING, REPORT_SECONDS, read_bytes_in
 
 from ..access import NO_RESPONSE
 from ..backends.backend import STOP_GRACE_SECONDS, Backend
@@ -19,7 +19,10 @@ from ..topology import Node
 from .local_view import LocalNode, LocalView, cluster_view_of
 
 #: The reasons why a command still waits, by node id and group. The group "" stands for the whole node.
-Reasons = dict[str, dict[str, str]]
+Reasons = dict[str, dict[str, Reason]]
+
+#: A step of a node's startup: the code of a reason, and a number that tells repetitions of the step apart.
+Step = tuple[str, int]
 
 #: A wait for starting nodes fails after this long without progress.
 STUCK_SECONDS_MAX = 90.0
@@ -85,37 +88,35 @@ def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
 class StartupProgress:
     """Stores the best result of each node in each step of its startup.
 
-    It uses the reasons why a node is not ready, which all releases report. A changed reason alone is no progress: a
-    node may gain and lose its leader forever, or fall further and further behind.
+    A changed reason alone is no progress: a node may gain and lose its leader forever, or fall further and further
+    behind.
     """
 
     def __init__(self) -> None:
-        self._best: dict[tuple[str, str, str], int] = {}
+        self._best: dict[tuple[str, str, Step], int] = {}
 
-    def advance(self, member: LocalNode, reasons: dict[str, str]) -> bool:
+    def advance(self, member: LocalNode, reasons: dict[str, Reason]) -> bool:
         """Records the reasons. Returns True if the node has reached a new step or the goal in one of its groups, or
         got further in a step than before."""
         has_advanced = False
         for group in ("", *member.node.groups):
             state = member.report_of(group)
-            step, result = _measure(reasons.get(group, ""), state.snapshot_index if state else 0)
+            step, result = _measure(reasons.get(group, Reason("done")), state.snapshot_index if state else 0)
             if result > self._best.get((member.id, group, step), -inf):
                 self._best[member.id, group, step] = result
                 has_advanced = True
         return has_advanced
 
 
-def _measure(reason: str, snapshot_index: int) -> tuple[str, int]:
-    """Returns the name of the step, and a number that grows with its progress."""
-    if found := re.fullmatch(r"(.+): (\d+)%", reason):
-        # A node may need a second snapshot, which starts at 0% again.
-        return f"{found[1]} {snapshot_index}", int(found[2])
-    if found := re.fullmatch(r"(\d+) entries behind", reason):
-        return "behind", -int(found[1])
-    if reason.startswith(READING):
+def _measure(reason: Reason, snapshot_index: int) -> tuple[Step, int]:
+    """Returns the step, and a number that grows with its progress."""
+    if reason.progress is None or reason.code == "behind":
+        return (reason.code, 0), reason.progress or 0
+    if reason.code == "reading":
         # Each new amount counts, because the log may still end with a higher amount from the previous process.
-        return reason, 0
-    return re.sub(r"\d+", "", reason), 0
+        return (reason.code, reason.progress), 0
+    # A node may need a second snapshot, which starts at 0% again.
+    return (reason.code, snapshot_index), reason.progress
 
 
 def _wait(
@@ -166,18 +167,19 @@ def _wait(
             time.sleep(min(max(POLL_SECONDS, waited / 20), SLOW_POLL_SECONDS))
 
 
-def _reading(backend: Backend, node: Node) -> str:
-    """Returns the progress of a node that does not listen yet, or "" if its log shows none."""
+def _reading(backend: Backend, node: Node) -> Reason | None:
+    """Returns the progress of a node that does not listen yet, or None if its log shows none."""
     # `docker logs` fails with some logging drivers.
     with contextlib.suppress(ClusterError, OSError):
-        return parse_reading("".join(backend.log_tail(node, 1)))
-    return ""
+        if read_bytes := read_bytes_in("".join(backend.log_tail(node, 1))):
+            return Reason("reading", f"{READING}: {read_bytes / 2**20:.1f} MiB so far", read_bytes)
+    return None
 
 
 def _summary(waiting: Reasons) -> str:
-    """Names one reason. It prefers a reason with a number, because that number shows the progress."""
+    """Names one reason. It prefers one that shows progress."""
     reasons = [(node_id, group, why) for node_id, groups in waiting.items() for group, why in groups.items()]
-    node_id, group, why = max(reasons, key=lambda each: any(map(str.isdigit, each[2])))
+    node_id, group, why = max(reasons, key=lambda each: each[2].progress is not None)
     others = f" and {len(waiting) - 1} more" if len(waiting) > 1 else ""
     return f"waiting for {node_id} ({textwrap.shorten(_words({group: why}), REASON_LENGTH_MAX)}){others}"
 
@@ -236,22 +238,22 @@ def wait_started(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: fl
     )
 
 
-def _all_reasons(member: LocalNode) -> dict[str, str]:
-    return member.reasons() or (member.report.not_ready if member.report else {})
+def _all_reasons(member: LocalNode) -> dict[str, Reason]:
+    return member.reasons() or (member.report.reasons if member.report else {})
 
 
-def _obstacle(view: LocalView, member: LocalNode, reasons: dict[str, str]) -> str:
+def _obstacle(view: LocalView, member: LocalNode, reasons: dict[str, Reason]) -> str:
     """Returns why the node needs an operator, or "" if it may become ready by itself."""
     groups = [group for group in reasons if group]
     if advice := [reasons[group] for group in groups if (state := member.report_of(group)) and state.needs_operator]:
-        return f"{member.id} is not ready: {advice[0]}."
+        return f"{member.id} is not ready: {advice[0].text}."
     if lost := [group for group in groups if not view.has_majority(group)]:
         return f"{member.id} cannot become ready without a majority. {' '.join(view.absences(*lost))}"
     return ""
 
 
 def _unready(
-    view: LocalView, ids: Container[str], reasons_of: Callable[[LocalNode], dict[str, str]], waited: float
+    view: LocalView, ids: Container[str], reasons_of: Callable[[LocalNode], dict[str, Reason]], waited: float
 ) -> Reasons:
     """Returns why these nodes are not ready. Raises ClusterError if one of them cannot use its data."""
     asked = [member for member in view.nodes if member.id in ids]
@@ -273,8 +275,8 @@ def _describe_damage(damaged: dict[str, dict[str, str]]) -> str:
     return "\n".join(("Data is damaged:", *lines, advice))
 
 
-def _words(reasons: dict[str, str]) -> str:
-    return "; ".join(f"{group}: {why}" if group else why for group, why in reasons.items())
+def _words(reasons: dict[str, Reason]) -> str:
+    return "; ".join(f"{group}: {why.text}" if group else why.text for group, why in reasons.items())
 
 
 def wait_live(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float | None) -> None:
@@ -298,8 +300,9 @@ def wait_votes(backend: Backend, node_id: str, groups: Sequence[str], *, timeout
     def look(view: LocalView, waited: float) -> Reasons:
         member = view.find(node_id)
         if member is None:
-            return {node_id: {"": "is not a member"}}
-        learning = {name: "not a voter yet" for name in groups if member.memberships.get(name, "voter") != "voter"}
+            return {node_id: {"": Reason("no_member", "is not a member")}}
+        no_voter = Reason("no_voter", "not a voter yet")
+        learning = {name: no_voter for name in groups if member.memberships.get(name, "voter") != "voter"}
         return {node_id: learning | member.reasons()} if learning else {}
 
     return _wait(

@@ -49,7 +49,7 @@ def readable(name: str) -> Iterator[Path]:
         try:
             yield path
         except ClusterError as error:
-            if str(path) == shown or str(path) not in error.message:
+            if str(path) == shown:
                 raise
             # The user does not know the temporary copy.
             raise type(error)(error.message.replace(str(path), shown)) from error

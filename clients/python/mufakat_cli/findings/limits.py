@@ -1,0 +1,111 @@
+"""Finds limits that are nearly reached, and a cache that may evict more than copies."""
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from shlex import quote
+
+from msgspec import Struct
+
+from ..queue.rows import QueueRow
+from .finding import Finding
+
+#: A limit is reported when the usage reaches this fraction of the limit.
+LIMIT_SHARE = 0.8
+#: The consequence of a full table, by `when_full` of its limit. Other tables evict in normal operation.
+WHEN_FULL = {"rejects": "At the limit, requests fail.", "forgets": "At the limit, data is removed early."}
+#: The limits for the messages of all queues together.
+TOTAL_QUEUE_LIMITS = ("disk_bytes_max", "memory_bytes_max", "bytes_max", "memory_room_bytes")
+#: The cache's limits for the keys that it never evicts, and the limits that they are a share of.
+PROTECTED_SHARES = {"pinned_lines_max": "lines_max", "pinned_bytes_max": "bytes_max"}
+
+
+class _Limit(Struct, frozen=True):
+    value: int
+    used: int | None
+    when_full: str
+    #: None if the limit cannot be set.
+    default: int | None = None
+    #: The other limit whose value this one has.
+    follows: str | None = None
+
+
+class LimitsReport(Struct, frozen=True):
+    """The response to `admin.limits`: the settable and the fixed limits, by group and name."""
+
+    groups: dict[str, dict[str, _Limit]]
+    fixed: dict[str, dict[str, _Limit]] = {}
+
+
+class EvictionReport(Struct, frozen=True):
+    """The response to `cache.eviction`."""
+
+    policy: str
+    chosen: bool = False
+    legacy_lines: int = 0
+
+
+def unchosen_policy(responses: Collection[EvictionReport]) -> Iterator[Finding]:
+    if any(each.policy == "volatile-first" and not each.chosen for each in responses):
+        yield Finding(
+            "`cache` was too full at its upgrade to protect its keys. It still has the policy `volatile-first`, "
+            "which also evicts counters, sessions and values without a TTL.",
+            "Raise its `bytes_max` and `lines_max` on the web page or with `POST /admin/limits`, and run "
+            "`mufakat cache eviction copies-lru`. If the cache holds nothing but copies, confirm the old policy with "
+            "`mufakat cache eviction volatile-first`.",
+        )
+    elif legacy := max([each.legacy_lines for each in responses], default=0):
+        yield Finding(
+            f"`cache` was too full at its upgrade to protect its keys. It protects new writes, but may still evict "
+            f"the older keys that are no copies ({legacy}).",
+            "If they include counters or sessions, raise its `bytes_max` and `lines_max` on the web page or with "
+            "`POST /admin/limits`, and run `mufakat cache eviction copies-lru`. Otherwise, let the cache evict them.",
+        )
+
+
+def nearly_reached(responses: Iterable[LimitsReport], queues: Sequence[QueueRow]) -> Iterator[Finding]:
+    """Yields one finding per limit, although several nodes report it."""
+    high = {
+        (group, name): limit
+        for response in responses
+        for group, limits in response.groups.items()
+        for name, limit in {**limits, **response.fixed.get(group, {})}.items()
+        if limit.used is not None and limit.used >= LIMIT_SHARE * limit.value and not limit.follows
+    }
+    for (group, name), limit in high.items():
+        when_full = limit.when_full
+        if when_full in WHEN_FULL:
+            what = f"`{group}` uses {limit.used} of {limit.value} (limit `{name}`)."
+            other = "raise the limit on the web page" if limit.default is not None else "see docs/reference/limits.md"
+            if name in PROTECTED_SHARES:
+                what += " These keys are never evicted."
+                other = f"raise `{PROTECTED_SHARES[name]}` on the web page, or put cached copies with `evictable`"
+            names = _largest(queues, name) if group == "queue" and name in TOTAL_QUEUE_LIMITS else ()
+            what += "".join(f" The largest queue is `{each}`." for each in names)
+            yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.", names)
+
+
+def _largest(queues: Iterable[QueueRow], limit: str) -> tuple[str, ...]:
+    """Returns the name of the queue that uses most of a limit, if there are queues."""
+    is_memory = limit.startswith("memory")
+    largest = max(queues, key=lambda it: it.unfinished + it.dead if is_memory else it.bytes, default=None)
+    return () if largest is None else (largest.queue,)
+
+
+def full_queues(queues: Iterable[QueueRow], limits: Iterable[LimitsReport]) -> Iterator[Finding]:
+    # An unset `max_bytes` shows a limit of the group. `nearly_reached` reports that one, with the right advice.
+    of_group = {
+        ("max_bytes", limit.value)
+        for response in limits
+        for name, limit in response.groups.get("queue", {}).items()
+        if name in ("disk_bytes_max", "bytes_max")
+    }
+    for queue in queues:
+        for setting, amount, limit in (
+            ("max_messages", queue.unfinished, queue.settings.max_messages),
+            ("max_bytes", queue.bytes - queue.dead_bytes, queue.settings.max_bytes),
+        ):
+            if limit and amount >= LIMIT_SHARE * limit and (setting, limit) not in of_group:
+                name = queue.queue
+                what = f"The queue `{name}` uses {amount} of {limit} (limit `{setting}`)."
+                command = f"`mufakat queue set {quote(name)} {setting}=...`"
+                advice = f"It rejects messages at the limit. Add consumers, or raise the limit: {command}."
+                yield Finding(what, advice, (name,))

@@ -1,0 +1,73 @@
+"""Asks a cluster for all that the checks need, and converts the responses to their types."""
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from msgspec import convert
+
+from ..cluster_view import ClusterView, NodeView
+from ..connection import Cluster, ConnectionInfo
+from ..errors import CommandFailed
+from ..queue.rows import QueueRow, row_of
+from ..queue.schedules import PAGE_MAX as SCHEDULES_PAGE_MAX
+from ..site import NodeResponses, Site, reports_of, view_of
+from .elections import ElectionsReport
+from .limits import EvictionReport, LimitsReport
+from .queues import ScheduleRow
+
+#: Maximum number of queues and of schedules that are checked. No cluster can have more.
+QUEUES_MAX = SCHEDULES_MAX = 100_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Survey:
+    """All that `doctor` has learned about a cluster. Only `view` has the nodes that have not responded."""
+
+    view: ClusterView[NodeView]
+    #: The addresses at which the cluster was reached.
+    addresses: Sequence[str]
+    #: All Raft groups of the cluster.
+    groups: Collection[str]
+    #: By node id.
+    elections: Mapping[str, ElectionsReport]
+    #: Empty unless the token is an admin's.
+    limits: Collection[LimitsReport]
+    eviction: Collection[EvictionReport]
+    queues: Sequence[QueueRow] = ()
+    schedules: Sequence[ScheduleRow] = ()
+
+
+def survey_of(cluster: Cluster) -> Survey:
+    survey = cluster.finish(_ask_nodes(cluster.connection_info))
+    queues: list[QueueRow] = []
+    schedules: list[ScheduleRow] = []
+    # If the queue group is unavailable, skip its checks. The other findings explain the cause.
+    with suppress(CommandFailed):
+        queues = [*map(row_of, cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"])]
+        if any(queue.skipped_runs_total for queue in queues):
+            listed = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX, page_max=SCHEDULES_PAGE_MAX)
+            schedules = convert(listed["schedules"], list[ScheduleRow])
+    return replace(survey, queues=queues, schedules=schedules)
+
+
+async def _ask_nodes(connection_info: ConnectionInfo) -> Survey:
+    async with Site(connection_info) as site:
+        status, elections = await site.ask_all("node.status", "node.elections")
+        view = view_of(status)
+        limits: NodeResponses = {}
+        # Only an admin may read the limits.
+        with suppress(CommandFailed):
+            (limits,) = await site.ask_all("admin.limits")
+        eviction: NodeResponses = {}
+        if any(each.known.ready for each in view.replicas if each.group == "cache" and each.known):
+            with suppress(CommandFailed):
+                (eviction,) = await site.ask_all("cache.eviction")
+        return Survey(
+            view=view,
+            addresses=connection_info.addresses,
+            groups=site.groups,
+            elections=reports_of(elections, ElectionsReport),
+            limits=reports_of(limits, LimitsReport).values(),
+            eviction=reports_of(eviction, EvictionReport).values(),
+        )
