@@ -21,14 +21,23 @@ OWN_CERTIFICATE = (
 
 def refusal_of(error: Exception, *, is_encrypted: bool) -> str:
     """Returns the cause and the fix if the secret or TLS is at fault. Otherwise returns an empty string."""
+    if is_wrong_scheme(error, is_encrypted=is_encrypted):
+        return MIXED_TLS
     if isinstance(error, aiohttp.ClientResponseError):
-        # A TLS port responds to plain HTTP with 400.
-        return {401: WRONG_SECRET, 400: "" if is_encrypted else MIXED_TLS}.get(error.status, "")
+        return WRONG_SECRET if error.status == 401 else ""
     if isinstance(error, aiohttp.ClientConnectorError):
         return handshake_refusal(error.os_error)
     # In TLS 1.3, the client's handshake ends before the server checks the client's certificate.
     is_cut = isinstance(error, aiohttp.ServerDisconnectedError | aiohttp.ClientOSError)
     return OWN_CERTIFICATE if is_encrypted and is_cut else ""
+
+
+def is_wrong_scheme(error: Exception, *, is_encrypted: bool) -> bool:
+    """Returns True if the error shows that only one side uses TLS."""
+    if isinstance(error, aiohttp.ClientResponseError):
+        # A TLS port responds to plain HTTP with 400.
+        return error.status == 400 and not is_encrypted
+    return isinstance(error, aiohttp.ClientConnectorError) and _is_plain_peer(error.os_error)
 
 
 def handshake_refusal(error: Exception) -> str:
@@ -37,5 +46,8 @@ def handshake_refusal(error: Exception) -> str:
         return f"the peer's certificate is not trusted: {certificate_problem(error, 'MUFAKAT_PEER_TLS_CA')}"
     if not isinstance(error, ssl.SSLError):
         return ""
-    is_plain = error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-    return MIXED_TLS if is_plain else f"the TLS handshake fails: {error}"
+    return MIXED_TLS if _is_plain_peer(error) else f"the TLS handshake fails: {error}"
+
+
+def _is_plain_peer(error: Exception) -> bool:
+    return isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")

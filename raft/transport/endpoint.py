@@ -11,7 +11,7 @@ from typing import Any
 
 from yarl import URL
 
-from mufakat_server.common.net.peer_refusals import MIXED_TLS, refusal_of
+from mufakat_server.common.net.peer_refusals import is_wrong_scheme, refusal_of
 from mufakat_server.common.net.tls import Tls, names_of
 
 from ..core.types import NodeId
@@ -60,10 +60,9 @@ class Endpoint:
 
     def note_failure(self, error: Exception) -> None:
         """Updates `refusal`. Call it before `maybe_toggle_tls`."""
-        refusal = refusal_of(error, is_encrypted=self._is_encrypted)
         # If TLS is optional, a wrong scheme is no fault. The attempt with the other scheme shows the real one.
-        if not (refusal == MIXED_TLS and self._tls and self._tls.is_optional):
-            self.refusal = refusal
+        if not (self._tls and self._tls.is_optional and is_wrong_scheme(error, is_encrypted=self._is_encrypted)):
+            self.refusal = refusal_of(error, is_encrypted=self._is_encrypted)
 
     def maybe_toggle_tls(self) -> bool:
         """Switches between TLS and plain HTTP after a failed connection, if TLS is optional.

@@ -160,7 +160,8 @@ async def _read_all(
     for key, _ in listed:
         if key not in in_memory and key not in found:
             logger.error("a backup failed, because no node has supplied a payload", group=group, key=key)
-            raise refused("storage_failed", f"The payload of message {key} is damaged. Run `mufakat doctor`.")
+            detail = f"The payload of message {key} is damaged. Run `mufakat doctor`."
+            raise refused("storage_failed", detail, damaged_payload=True)
     return [in_memory.get(key) or Payload(key, ref, found[key]) for key, ref in listed]
 
 

@@ -194,7 +194,9 @@ def _log_previous_run(directory: Path) -> None:
     last = load_run(directory)
     if last is not None and last.code != 0:
         known = {"ended_with": last.code, "ended_at": last.ended_at} if last.reason else {}
-        logger.warning("the previous run did not stop cleanly", reason=last.likely_reason(), **known)
+        logger.warning(
+            "the previous run did not stop cleanly", previous_run=last.started, reason=last.likely_reason(), **known
+        )
 
 
 async def _watch_directory(lock: ProcessFile, on_fatal: OnFatal) -> None:

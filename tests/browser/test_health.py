@@ -61,10 +61,13 @@ def test_overload_is_shown_once_per_cause_until_the_host_recovers(page):
     expect(warning).to_have_count(0)
 
 
+STUCK = {"not_ready": {"queue": "queue2 is sick: stuck disk"}, "not_ready_codes": {"queue": {"code": "stuck_disk"}}}
+
+
 @pytest.mark.parametrize(
     ("cause", "own", "advice"),
     [
-        ("stuck_disk", {"not_ready": {"queue": "queue2 is sick: stuck disk"}}, "whether its disk is full or hangs"),
+        ("stuck_disk", STUCK, "whether its disk is full or hangs"),
         ("slow_processor", overloaded(9000), "Requests wait during each pause."),
     ],
 )

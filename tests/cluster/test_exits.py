@@ -157,7 +157,7 @@ def logged(**fields: object) -> str:
         ({"ExitCode": 1}, [logged(), "Traceback", "ImportError: x"], "its log ends with `ImportError: x`"),
         ({"ExitCode": 134}, [ABORTED, "  File"], "the interpreter crashed (Aborted)"),
         ({"ExitCode": 3}, [ABORTED, logged(event="serving")], "its log does not show a reason"),
-        ({"ExitCode": 137}, [ABORTED, logged(event="the previous run did not stop cleanly")], "it received SIGKILL"),
+        ({"ExitCode": 137}, [ABORTED, logged(previous_run="a start mark")], "it received SIGKILL"),
         # Other threads log while the interpreter reports the crash.
         ({"ExitCode": 134}, [ABORTED, logged(), "  File", logged()], "the interpreter crashed (Aborted)"),
         ({"ExitCode": 134}, [f"Fatal Python error: {logged()}", "Aborted"], "the interpreter crashed (Aborted)"),

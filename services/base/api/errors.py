@@ -61,6 +61,10 @@ class NotReady(Struct):
     reasons: dict[str, str] | UnsetType = UNSET
 
 
+class LostPayload(Struct):
+    damaged_payload: bool | UnsetType = UNSET
+
+
 class Membership(Struct):
     group: str | UnsetType = UNSET
     done: list[str] | UnsetType = UNSET
@@ -191,8 +195,8 @@ REFUSALS: dict[str, ErrorSpec] = {
     ),
     "storage_failed": ErrorSpec(
         503, "This node's disk has failed or is full, so the request was not executed. Retry on another node.",
-        "This node's disk has failed or is full, or no node has a message's payload. Not executed: use another node.",
-        1,
+        "This node's disk has failed or is full, or no node has a message's payload (`damaged_payload`). Not "
+        "executed: use another node.", 1, LostPayload,
     ),
     "stopping": ErrorSpec(
         503, "This node is shutting down, so the request was not executed. Retry on another node.",

@@ -7,7 +7,7 @@ from typing import Any
 
 from mufakat_server.services.base.api.operation import Right
 
-from .resp.errors import check_subcommand, text_of, wrong_arguments
+from .resp.errors import WrongArity, check_subcommand, text_of, wrong_arguments
 from .resp.replies import RedisError
 from .staging.changes import StagedChanges
 from .unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unsupported_message
@@ -57,7 +57,7 @@ class Command:
 
     def check(self, arguments: Arguments) -> None:
         if len(arguments) not in self.counts:
-            raise wrong_arguments(arguments[0])
+            raise wrong_arguments(arguments[0], WrongArity)
         if self.subcommands is not None:
             check_subcommand(arguments, self.subcommands)
 

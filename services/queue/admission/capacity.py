@@ -49,7 +49,8 @@ from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
 #: `{queue name: (added messages, added bytes without their overhead)}`. The numbers may be negative.
 Wanted = Mapping[str, tuple[int, int]]
 
-#: The start of the error text if the messages of all queues are too large.
+#: The start of the error text if the messages of all queues are too large. That result has no code for its limit, and
+#: its log version has frozen it. So the text serves as the code, and must not change.
 TOTAL_EXCEEDED = "the messages of all queues would exceed the limit of"
 
 

@@ -167,4 +167,5 @@ def unreadable_error(message_id: int, outcome: str) -> ApiError:
         f"The payload of message {message_id} is damaged on this node, and no other node has supplied it. {outcome} "
         "Start all nodes and run `mufakat doctor`. To give the message up, remove it with /queue/cancel. Requeue a "
         "dead letter with /queue/redrive first.",
+        damaged_payload=True,
     )

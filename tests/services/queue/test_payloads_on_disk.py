@@ -288,7 +288,7 @@ def test_a_payload_that_no_node_has_is_neither_delivered_nor_dropped_and_blocks_
 
         for path, body in (("/queue/pop", {}), ("/queue/deq", {"max": 5})):
             refused = backlog.ask(path, {"queue": "q", **body})
-            assert (refused["code"], refused["reason"]) == (503, "storage_failed")
+            assert (refused["code"], refused["reason"], refused["damaged_payload"]) == (503, "storage_failed", True)
             assert "message 3 " in refused["detail"]
         backlog.world.sleep(1)
 

@@ -8,14 +8,14 @@ from mufakat_server.common.telemetry.metric_families import Histogram, Row
 from mufakat_server.common.telemetry.metrics import Metrics, RequestKind
 from mufakat_server.services.cache import GROUP
 
-from ..resp.errors import CODES, code_of
+from ..resp.errors import CODES, WrongArity, code_of
 from ..resp.replies import RedisError, Unavailable
 from ..table import COMMANDS
 
 #: The HTTP status that corresponds to an error code. All other codes mean a mistake of the client.
 _STATUSES = {"TRYAGAIN": 429, "OOM": 429}
-#: After an error with such a beginning, the command has not run. `INFO` counts it as rejected instead of failed.
-_NOT_RUN = ("LOADING", "NOAUTH", "NOPERM", "OOM", "READONLY", "TRYAGAIN", "ERR wrong number of arguments")
+#: After an error with such a code, the command has not run. `INFO` counts it as rejected instead of failed.
+_NOT_RUN = ("LOADING", "NOAUTH", "NOPERM", "OOM", "READONLY", "TRYAGAIN")
 
 #: `(counter, owner)` -> number. The owner is a command name, an error code, or "" for the whole node.
 Totals = Counter[tuple[str, str]]
@@ -53,7 +53,7 @@ class CommandCounts:
         self._others.update([("errors", code), ("total_error_replies", "")])
         if name == "unknown":
             return
-        if code.startswith(_NOT_RUN) or str(error).startswith(_NOT_RUN):
+        if code in _NOT_RUN or isinstance(error, WrongArity):
             self._others["rejected_calls", name] += 1
         else:
             self._others["failed_calls", name] += 1

@@ -49,6 +49,10 @@ _KNOWN_CODES = frozenset(CODES.values()).union(
 )
 
 
+class WrongArity(RedisError):
+    """The table of commands has rejected the number of arguments, so the command has not run."""
+
+
 class Unblocked(Exception):
     """`CLIENT UNBLOCK` has ended a blocking command. The client gets the reply for a timeout."""
 
@@ -57,10 +61,9 @@ def from_api(error: ApiError) -> RedisError:
     return RedisError(f"{CODES[error.reason]} {error.detail}")
 
 
-def code_of(error: Exception) -> str:
+def code_of(error: RedisError) -> str:
     """Returns the error code for metrics. Unknown codes count as `ERR`, so scripts cannot create new labels."""
-    code = str(error).partition(" ")[0]
-    return code if code in _KNOWN_CODES else "ERR"
+    return error.code if error.code in _KNOWN_CODES else "ERR"
 
 
 def syntax_error() -> RedisError:
@@ -80,8 +83,8 @@ def text_of(word: bytes) -> str:
     return word[:128].decode("utf-8", "replace")
 
 
-def wrong_arguments(name: bytes) -> RedisError:
-    return RedisError(f"ERR wrong number of arguments for '{text_of(name).lower()}' command")
+def wrong_arguments(name: bytes, kind: type[RedisError] = RedisError) -> RedisError:
+    return kind(f"ERR wrong number of arguments for '{text_of(name).lower()}' command")
 
 
 def unknown_subcommand(arguments: list[bytes], problem: str = "unknown subcommand") -> RedisError:
@@ -99,7 +102,7 @@ def check_subcommand(arguments: list[bytes], arities: Mapping[bytes, int]) -> No
     if arity is None:
         raise unknown_subcommand(arguments)
     if len(arguments) < -arity if arity < 0 else len(arguments) != arity:
-        raise wrong_arguments(b"%b|%b" % (arguments[0], subcommand))
+        raise wrong_arguments(b"%b|%b" % (arguments[0], subcommand), WrongArity)
 
 
 def help_of(name: str, subcommands: Mapping[bytes, int]) -> list[str]:

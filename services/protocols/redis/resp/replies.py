@@ -21,6 +21,10 @@ from typing import Any
 class RedisError(Exception):
     """An error reply. The first word of its text is the error code, such as `ERR`."""
 
+    @property
+    def code(self) -> str:
+        return str(self).partition(" ")[0]
+
 
 class Push(list[Any]):
     """A push message. RESP2 encodes it as an array."""

@@ -37,9 +37,6 @@ local COLLECTOR_STEP = 20000
 -- Lua's limit on the registers of a function.
 local REGISTERS_MAX = 250
 
--- `lua.py` recognizes these texts.
-local TOO_SLOW, TOO_LONG = "it takes too long", "a string is too long"
-
 -- The limits of the current script.
 local string_bytes_max, used_max = 0, 0
 -- The reason why the script was stopped, or nil.
@@ -53,6 +50,7 @@ local used_before, used_first, live = 0, 0, 0
 local is_in_library, is_compiling = false, false
 
 -- Stops the script permanently. If the script catches the error, the next instruction raises it again.
+-- `why` is a code of `lua.py`, or an error of Lua itself.
 local function stop(why)
   unlimit_memory()
   problem = problem or why
@@ -64,7 +62,7 @@ end
 -- Pauses or stops the script if it is time.
 local function look()
   unseen = 0
-  if not may_continue() then stop(TOO_SLOW) end
+  if not may_continue() then stop("too_slow") end
 end
 
 -- Accounts for a C call that takes at most `steps` steps. Call it before the C call.
@@ -84,7 +82,7 @@ end
 
 -- Stops the script if a string cannot have this length.
 local function check_length(size)
-  if size > string_bytes_max then stop(TOO_LONG) end
+  if size > string_bytes_max then stop("long_string") end
 end
 
 -- Records the length of a string that the script receives from library code.

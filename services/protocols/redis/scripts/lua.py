@@ -39,7 +39,15 @@ RETAINED_BYTES_MAX = 16 << 20
 #: Maximum length of source code. It is a quarter of the replicated script cache.
 TEXT_BYTES_MAX = 1 << 20
 
-_TOO_SLOW = "it takes too long"
+#: The text for each code with which the sandbox stops a script.
+_STOP_TEXTS = {
+    "too_slow": "it takes too long",
+    "long_string": "a string is too long",
+    "large_command": "a command is too large",
+    "large_reply": "its reply is too large",
+}
+#: Lua's own error for a failed allocation.
+_NO_MEMORY = "not enough memory"
 #: Indexes of the functions that `sandbox.lua` returns.
 _RUN, _CHECK = 0, 1
 
@@ -289,7 +297,7 @@ class Interpreter:
                 return None
             reply = error.with_traceback(None)
         if self._stopwatch_s() - self._checked_s > QUICK_SCRIPT_S and not self._may_continue():
-            self._stopped = self._stopped or _limit_error(self._stage, _TOO_SLOW)
+            self._stopped = self._stopped or _limit_error(self._stage, "too_slow")
             return None
         return simple_form(reply, protocol) or self._resp_form(reply, protocol)
 
@@ -298,17 +306,17 @@ def _string_bytes_max(limits: RequestLimits) -> int:
     return max(limits.command_bytes // 4, limits.value_bytes, STRING_LIMIT_MIN)
 
 
-def _limit_error(staged: StagedChanges, why: str) -> Exception:
-    """Returns the error for a script that the sandbox has stopped."""
-    limits, what = staged.limits, f"ERR the script was aborted: {why}"
-    if why == _TOO_SLOW:
+def _limit_error(staged: StagedChanges, cause: str) -> Exception:
+    """Returns the error for a script that the sandbox has stopped. `cause` is a code, or an error of Lua."""
+    limits, what = staged.limits, f"ERR the script was aborted: {_STOP_TEXTS.get(cause, cause)}"
+    if cause == "too_slow":
         if staged.long_run is None:
             return NeedsLongRun()
         return RedisError(limits.exceeded("script_ms", f"{what} (milliseconds of processor time)"))
-    if why in ("a string is too long", "not enough memory"):
-        size = _string_bytes_max(limits) * (STRINGS_IN_MEMORY if "memory" in why else 1)
+    if cause in ("long_string", _NO_MEMORY):
+        size = _string_bytes_max(limits) * (STRINGS_IN_MEMORY if cause == _NO_MEMORY else 1)
         what += f". The maximum of {size} bytes depends on the limit for the bytes of a command"
-    elif not why.endswith("too large"):
+    elif cause not in ("large_command", "large_reply"):
         return RedisError(what)
     return RedisError(limits.exceeded("command_bytes", what))
 

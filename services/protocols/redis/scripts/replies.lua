@@ -94,7 +94,7 @@ local tokens, count, batch_bytes, left_bytes, protocol
 
 local function flush()
   left_bytes = left_bytes - batch_bytes
-  if left_bytes < 0 then stop("its reply is too large") end
+  if left_bytes < 0 then stop("large_reply") end
   allow(batch_bytes / 10)
   put(unpack(tokens, 1, count))
   count, batch_bytes = 0, 0

@@ -154,7 +154,7 @@ local function run_command(words, count)
     end
     size = size + #word
   end
-  if size > command_bytes_max then stop("a command is too large") end
+  if size > command_bytes_max then stop("large_command") end
   -- Count the cost of a fast command. The Python side also checks the clock after each command.
   allow(CALL_STEPS + size / 100)
   if count <= WORDS_MAX then return read(call(protocol, unpack(words, 1, count))) end

@@ -29,7 +29,7 @@ _CRASH = re.compile(r"^Fatal Python error: (.*)", re.MULTILINE)
 #: A JSON log record, which may begin in the middle of a line of the interpreter.
 _RECORD = re.compile(r'\{".*\}\n')
 #: Matches the records that prove that an earlier crash belongs to an earlier process.
-_OTHER_RUN = re.compile(r"\bserving\b|the previous run|exit_code")
+_OTHER_RUN = re.compile(r"\bserving\b|previous_run|exit_code")
 #: The signals that the interpreter reports after `_CRASH`.
 _CRASH_SIGNALS = {
     "Segmentation fault": "SIGSEGV",

@@ -11,7 +11,7 @@ export function sicknessOf(site, node) {
   const sick = [node, ...site.nodes.values()].map((each) => each.stream && each.status?.sick?.[node.id]).find(Boolean);
   if (!sick) return null;
   if (node.partition?.active && ["unstable_connection", "slow_network"].includes(sick.cause)) return null;
-  const isFull = Object.values(node.status?.not_ready ?? {}).some((why) => why.startsWith("the disk is full"));
+  const isFull = Object.values(node.status?.groups ?? {}).some((group) => group.disk_full);
   return isFull && sick.cause === "stuck_disk" ? null : sick;
 }
 

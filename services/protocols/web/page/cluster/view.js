@@ -184,7 +184,8 @@ function Row({ node, group, lacks, sick }) {
   const role = node.isGone ? "gone" : node.status ? (is?.role_name ?? "absent") : "asked";
   // A partitioned node is not ready either, but its reason would advise the user to check the network.
   const reported = node.stream && !(is && node.partition?.active) ? node.status?.not_ready[group] : null;
-  const reason = reported === sick?.problem ? null : reported;
+  const isSaid = sick?.cause === "stuck_disk" && node.status?.not_ready_codes?.[group]?.code === "stuck_disk";
+  const reason = isSaid ? null : reported;
   return html`<tr class="${role} ${reason ? "explained" : ""}">
     <th scope="row">${node.id}</th>
     <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//><${LastSeen} node=${node} />

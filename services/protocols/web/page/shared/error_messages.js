@@ -27,7 +27,7 @@ export function explain(error) {
   if (error.reason === "forbidden") return `Your token does not allow this. ${error.message}`;
   if (error.reason === "no_such_route") return "This needs a newer release on the node. Finish the upgrade first.";
   // The disk works, and a retry does not help. Only the node's text names the message and the remedy.
-  if (error.reason === "storage_failed" && error.message.startsWith("The payload of message")) return error.message;
+  if (error.reason === "storage_failed" && error.body?.damaged_payload) return error.message;
   const cause = error instanceof Lost ? error.message : CAUSES[error.reason];
   if (!cause) return error.message;
   if (error.isPolled) return `${cause} The page keeps trying.`;
