@@ -656,6 +656,61 @@ def test_no_error_is_silently_swallowed():
     assert [f"{module}:{node.lineno}" for module, node in walk(modules()) if swallows(node)] == []
 
 
+#: The usual names of a text for people.
+TEXT = re.compile(
+    r"(.*[._])?(detail|why|problem|refusal)|.*(\['detail'\]|\.get\('detail'.*\))\)?|str\(error\)|error\.message|.*_reason"
+)
+#: The modules that may look into such a text, and whose texts they read.
+READERS_OF_TEXTS = {
+    "mufakat._connection.old_sentences": "nodes of 0.5.0",
+    "services.lock.operations": "results that a log version has frozen",
+    "services.queue.admission.capacity": "results that a log version has frozen",
+    "common.net.parse_errors": "msgspec and aiohttp",
+    "services.protocols.http.large_requests": "msgspec",
+    "services.protocols.sqs.errors": "msgspec",
+}
+
+
+def reads_a_text(node: ast.AST) -> bool:
+    """Returns whether the node searches in a text for people, or compares one with a constant."""
+    match node:
+        case ast.Compare(left, [ast.Eq() | ast.NotEq() | ast.In() | ast.NotIn()], [right]):
+            sides = [(left, right), (right, left)]
+            return any(is_text(one) and is_constant(other) for one, other in sides)
+        case ast.Call(ast.Attribute(owner, "startswith" | "endswith" | "find" | "index")):
+            return is_text(owner)
+        case ast.Call(ast.Attribute(_, "match" | "fullmatch" | "search" | "findall"), [*_, last]):
+            return is_text(last)
+    return False
+
+
+def is_text(node: ast.AST) -> bool:
+    return not isinstance(node, ast.Constant) and TEXT.fullmatch(ast.unparse(node)) is not None
+
+
+def is_constant(node: ast.AST) -> bool:
+    """Returns whether the node is a string, a name in capitals, or a tuple with one of these."""
+    if isinstance(node, ast.Tuple):
+        return any(map(is_constant, node.elts))
+    return isinstance(getattr(node, "value", None), str) or getattr(node, "id", "").isupper()
+
+
+def test_no_code_reads_the_text_of_our_own_errors():
+    """Rewording an error would then change behaviour. Give the error a code, a field or a type instead."""
+    found = [(module, node.lineno) for module, node in walk(all_modules()) if reads_a_text(node)]
+
+    assert [f"{module}:{line}" for module, line in found if module not in READERS_OF_TEXTS] == []
+    assert {module for module, _ in found} == READERS_OF_TEXTS.keys()
+
+
+@pytest.mark.parametrize(
+    "code",
+    ["'HTTPS' in str(answer.get('detail'))", "error.detail != NOT_UPGRADED", "member.why.startswith('no leader')"],
+)
+def test_reading_a_text_is_detected(code):
+    assert any(map(reads_a_text, ast.walk(ast.parse(code))))
+
+
 def test_the_library_creates_its_tasks_in_one_function():
     """Otherwise a task would run before its creator continues, if the program uses `asyncio.eager_task_factory`."""
     others = (module for module in modules(("mufakat",)) if module != "mufakat._runtime.tasks")
