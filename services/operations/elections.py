@@ -9,6 +9,7 @@ from mufakat_server.raft.reporting.election_history import ElectionRecord, StepN
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get
+from mufakat_server.services.base.node.operator_state import EarlierElection
 
 from .groups import GroupQuery, requested_groups
 
@@ -40,6 +41,7 @@ class ToldElection(Struct):
 
 class GroupElections(Struct):
     elections: list[ToldElection]
+    earlier: list[EarlierElection]
 
 
 class Elections(Answer, kw_only=True):
@@ -57,7 +59,9 @@ class Elections(Answer, kw_only=True):
     Each of the `steps` has a `node`, the time `after_ms` since the start, and one of these events: `leader_lost`;
     `transfer` (leadership transfer); `pre_vote` (this node requested pre-votes); `vote` (this node voted for `node`);
     `leader_heard` (the previous leader is still active); `elected`; `committed` (an entry of the leader's term).
-    At most the first ten and the last ten steps are listed. `steps_left_out` counts the others."""
+    At most the first ten and the last ten steps are listed. `steps_left_out` counts the others.
+
+    `earlier` summarizes up to 50 elections from before the node's start."""
 
     node: str
     now: float
@@ -68,7 +72,7 @@ class Elections(Answer, kw_only=True):
 async def elections(call: Call, body: GroupQuery) -> Elections:
     """List the recent elections of each group, as this node saw them.
 
-    Elections from before the node's start are not included.
+    Elections from before the node's start are only summarized.
     """
     context = call.context
     now, now_ms = context.environment.wall_us() / 1_000_000, context.environment.clock_ms()
@@ -76,7 +80,10 @@ async def elections(call: Call, body: GroupQuery) -> Elections:
         node=context.node_id,
         now=now,
         groups={
-            group: GroupElections([_convert(each, now, now_ms) for each in context.admins[group].elections()])
+            group: GroupElections(
+                [_convert(each, now, now_ms) for each in context.admins[group].elections()],
+                context.operator.earlier_elections.get(group, []),
+            )
             for group in requested_groups(call, body.group)
             if group in context.admins
         },

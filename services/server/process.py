@@ -28,6 +28,7 @@ from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE, a
 from mufakat_server.services.base.node.incoming_restores import IncomingRestores
 from mufakat_server.services.base.version import VERSION
 
+from .election_file import ElectionFile
 from .last_run import SIGNAL_CODE_BASE, Run, load_run, oom_kills, save_run
 from .process_file import ProcessFile, take_process
 from .reading_progress import log_reading
@@ -129,9 +130,11 @@ class Process:
         """Runs the node until `stop` is set. The end of a restore sets it too, without a `_stop_reason`."""
         restores = IncomingRestores(self._settings, restart=stop.set)
         await asyncio.to_thread(restores.delete_leftovers)
+        elections = await asyncio.to_thread(ElectionFile, lock.path.parent)
         tasks: dict[str, Callable[[OnFatal], Coroutine[None, None, None]]] = {
             "watch the data directory": partial(_watch_directory, lock),
             "watch the threads": _watch_threads,
+            "save the elections": lambda _: elections.run(),
         }
         with contextlib.ExitStack() as start:
             start.enter_context(gc_paused())
@@ -139,6 +142,7 @@ class Process:
 
             def on_made(context: NodeContext) -> None:
                 context.operator.restores = restores
+                elections.attach(context)
                 tasks["delete needless restores"] = lambda _: restores.delete_needless(
                     lambda group: context.nodes[group].status().admitted
                 )
@@ -150,6 +154,8 @@ class Process:
             failure = await self._serve(stop, extra_tasks=tasks, on_made=on_made, on_serving=on_serving)
         if failure is None:
             await restores.close()
+            # A rolling restart may stop this node right after a transfer, which other nodes took for a lost leader.
+            await elections.save()
         return failure
 
     def _take_directory(self) -> ProcessFile:

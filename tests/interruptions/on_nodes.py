@@ -61,7 +61,8 @@ class OnCluster(Scenario):
 
     def paths(self):
         # A node that ran only for a moment has not written all its files.
-        return {each for each in super().paths() if not each.endswith(("LAST_RUN", "CLUSTER", "RELEASE", ".audit"))}
+        notes = ("LAST_RUN", "ELECTIONS", "CLUSTER", "RELEASE", ".audit")
+        return {each for each in super().paths() if not each.endswith(notes)}
 
     def is_settled(self, state):
         """Returns False while a running member catches up."""

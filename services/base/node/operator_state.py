@@ -32,6 +32,15 @@ class PayloadCheck(Struct):
     problem: str | None = None
 
 
+class EarlierElection(Struct):
+    """An election that replaced a leader before this node's start. `is_transfer` tells whether the node has seen a
+    leadership transfer."""
+
+    term: int
+    began_at: float
+    is_transfer: bool
+
+
 class OperatorState:
     def __init__(self, boot: str) -> None:
         #: The ids start at a different number after each restart, so that an old id cannot close another client's
@@ -45,5 +54,7 @@ class OperatorState:
         self.recording_backup = asyncio.Lock()
         #: The running or the last check of the payload files.
         self.payload_check: PayloadCheck | None = None
+        #: By group. Empty unless `mufakat serve` has started the node.
+        self.earlier_elections: dict[str, list[EarlierElection]] = {}
         #: None unless `mufakat serve` has started the node.
         self.restores: IncomingRestores | None = None

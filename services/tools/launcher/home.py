@@ -14,6 +14,7 @@
             data/                        Raft logs and snapshots
                 PROCESS                  locked by the node's process; contains its pid (`server.process_file`)
                 LAST_RUN                 how the last process ended (`services.server.last_run`)
+                ELECTIONS                a summary of the recent elections (`services.server.election_file`)
                 RELEASE                  the newest release that ran here (`services.base.node.damaged`)
 
 `down` keeps the data and the settings. `down --wipe` deletes both, and the next `up` creates a new cluster.

@@ -30,8 +30,16 @@ class _Election(Struct, frozen=True):
         return any(each.step == "transfer" for each in self.steps)
 
 
+class _EarlierElection(Struct, frozen=True):
+    term: int
+    began_at: float
+    is_transfer: bool
+
+
 class _GroupElections(Struct, frozen=True):
     elections: tuple[_Election, ...]
+    #: The elections from before the node's start.
+    earlier: tuple[_EarlierElection, ...] = ()
 
 
 class ElectionsReport(Struct, frozen=True):
@@ -50,7 +58,8 @@ def frequent_elections(
     transfers: dict[str, set[int]] = {}
     for response in elections.values():
         for group, known in response.groups.items():
-            for each in known.elections:
+            seen: list[_Election | _EarlierElection] = [*known.earlier, *known.elections]
+            for each in seen:
                 if each.is_transfer:
                     transfers.setdefault(group, set()).add(each.term)
                 elif each.began_at > response.now - ELECTIONS_SECONDS:
