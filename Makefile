@@ -156,7 +156,7 @@ docs: $(DEV)  ## update the generated docs, and build the site in build/site
 	@echo "The site is built: open build/site/index.html."
 
 clean:  ## delete the installed packages and keep the cluster's data
-	rm -rf $(VENV) build/main-tests build/oldest build/newest *.egg-info
+	rm -rf $(VENV) build/main-tests build/oldest build/newest build/releases *.egg-info
 
 ##@ tests: the slower tiers, containers, the comparison with Redis
 
