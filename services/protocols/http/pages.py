@@ -10,6 +10,7 @@ public and require no token.
 """
 
 from collections.abc import Iterator, Mapping
+from functools import cache
 from pathlib import Path
 
 from aiohttp import hdrs, web
@@ -47,14 +48,12 @@ HEADERS = {
 
 
 def routes(settings: Settings) -> Iterator[web.RouteDef]:
-    files = {path.relative_to(FOLDER).as_posix(): path for path in FOLDER.rglob("*") if path.suffix in CONTENT_TYPES}
-
     async def page(request: web.Request) -> web.StreamResponse:
         authority = authority_of(request.headers, request.transport, settings)
         return _served(PAGES[request.path], _stream_origins(settings, authority))
 
     async def file(request: web.Request) -> web.StreamResponse:
-        path = files.get(request.match_info["name"])
+        path = _files().get(request.match_info["name"])
         if path is None:
             raise refused("no_such_route", f"There is no file {shown_path(request)}.")
         return _served(path, "")
@@ -62,6 +61,12 @@ def routes(settings: Settings) -> Iterator[web.RouteDef]:
     yield from (web.get(path, page) for path in PAGES)
     # The pattern also matches files in subfolders.
     yield web.get(FILES.replace("name", "name:.+"), file)
+
+
+@cache
+def _files() -> Mapping[str, Path]:
+    """Returns the public files by name. Listing them takes longer than building the rest of the application."""
+    return {path.relative_to(FOLDER).as_posix(): path for path in FOLDER.rglob("*") if path.suffix in CONTENT_TYPES}
 
 
 def _stream_origins(settings: Settings, authority: str) -> str:
