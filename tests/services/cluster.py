@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from typing import Any
 
 from aiohttp.test_utils import TestClient
@@ -441,7 +441,9 @@ class Cluster:
 
     def __init__(self, service: str, nodes: tuple[str, ...], over: Over = over_http, version: int = FLOOR) -> None:
         self.log = SharedLog(service)
+        #: The HTTP clients of the nodes whose server has started.
         self.clients: dict[str, Any] = {}
+        self._over, self._starting = over, asyncio.Lock()
         self.hosts: dict[str, NodeContext] = {}
         settings = {
             "MUFAKAT_GROUPS": service,
@@ -455,19 +457,32 @@ class Cluster:
                 load_settings({"MUFAKAT_NODE_ID": node, **settings}), Metrics(), "boot", {service: replica}
             )
             replica.service = self.log.service.attach(context, replica)
-            app = application(context, OPERATIONS)
             self.hosts[node] = context
-            self.clients[node] = over(TestClient(NodeServer(app, app[FAST_PATH])))
         if replica.service.withheld is not None:
             self.replica(nodes[0]).service.withheld.begin()
 
+    async def client(self, node: str) -> Any:
+        """Returns the node's HTTP client. The first call starts its server."""
+        async with self._starting:
+            if node not in self.clients:
+                app = application(self.hosts[node], OPERATIONS)
+                self.clients[node] = self._over(TestClient(NodeServer(app, app[FAST_PATH])))
+                await self.clients[node].start_server()
+        return self.clients[node]
+
+    async def aclose(self) -> None:
+        for node in self.log.nodes:
+            node.turn_hooks.clear()
+        for client in self.clients.values():
+            await client.close()
+
     async def post(self, path: str, body: Any, node: str = "node1", status: int = 200, **options: Any) -> Any:
-        async with self.clients[node].post(path, json=body, **options) as response:
+        async with (await self.client(node)).post(path, json=body, **options) as response:
             assert response.status == status, await response.text()
             return await response.json()
 
     async def get(self, path: str, node: str = "node1", status: int = 200) -> Any:
-        async with self.clients[node].get(path) as response:
+        async with (await self.client(node)).get(path) as response:
             assert response.status == status, await response.text()
             return await response.json()
 
@@ -487,13 +502,8 @@ class Cluster:
 async def serving_cluster(
     service: str, nodes: tuple[str, ...], over: Over = over_http, version: int = FLOOR
 ) -> AsyncIterator[Cluster]:
-    cluster = Cluster(service, nodes, over, version)
-    for client in cluster.clients.values():
-        await client.start_server()
-    try:
+    """Yields a cluster whose HTTP servers have all started."""
+    async with aclosing(Cluster(service, nodes, over, version)) as cluster:
+        for node in nodes:
+            await cluster.client(node)
         yield cluster
-    finally:
-        for node in cluster.log.nodes:
-            node.turn_hooks.clear()
-        for client in cluster.clients.values():
-            await client.close()

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
 from mufakat_server.raft.state_machine import FIRST_VERSION
@@ -12,7 +12,7 @@ from mufakat_server.services.protocols.redis.parts import local_redis
 from mufakat_server.services.protocols.redis.runners import CommandRunners
 from tests.helpers import eventually
 from tests.services.cache.tools import NODES
-from tests.services.cluster import Cluster, serving_cluster
+from tests.services.cluster import Cluster
 
 
 class Simple(str):
@@ -111,7 +111,8 @@ class RedisCluster:
 
 @asynccontextmanager
 async def redis_cluster(version: int = KNOWN) -> AsyncIterator[RedisCluster]:
-    async with serving_cluster("cache", NODES, version=FIRST_VERSION) as cluster:
+    # Few tests need an HTTP server, and starting all three takes longer than most tests.
+    async with aclosing(Cluster("cache", NODES, version=FIRST_VERSION)) as cluster:
         cluster.log.apply(RaiseVersion(version))
         found = RedisCluster(cluster)
         servers = []
