@@ -7,9 +7,9 @@ order, because it can be rebuilt from the keys.
 
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import compress
 from zlib import crc32
 
 #: All checksums are less than this number.
@@ -39,19 +39,17 @@ class ChecksumOrder:
 
     def restore(self, keys: Iterable[str]) -> None:
         """Fills an empty order with distinct keys."""
-        checksums = [array("I") for _ in range(CHECKSUMS >> BUCKET_BITS)]
-        names: list[list[str]] = [[] for _ in checksums]
+        buckets: defaultdict[int, tuple[array[int], list[str]]] = defaultdict(lambda: (array("I"), []))
         for key in keys:
             checksum = crc32(key.encode())
-            number = checksum >> BUCKET_BITS
-            checksums[number].append(checksum)
-            names[number].append(key)
-        for number in compress(range(len(names)), names):
-            bucket = checksums[number]
+            checksums, names = buckets[checksum >> BUCKET_BITS]
+            checksums.append(checksum)
+            names.append(key)
+        for checksums, names in buckets.values():
             # `sort` asks for the sort keys in list order. Computing them again would miss the CPU cache for each key.
-            names[number].sort(key=partial(next, iter(bucket)))
-            bucket[:] = array("I", sorted(bucket))
-            self._buckets[number] = bucket, names[number]
+            names.sort(key=partial(next, iter(checksums)))
+            checksums[:] = array("I", sorted(checksums))
+        self._buckets.update(buckets)
 
     def remove(self, key: str) -> None:
         """Removes a key, which must be present."""
@@ -64,11 +62,10 @@ class ChecksumOrder:
 
     def starting_at(self, first: int) -> Iterator[tuple[int, str]]:
         """Yields `(checksum, key)` from the checksum `first` on. The keys must not change during the iteration."""
-        for number in range(first >> BUCKET_BITS, CHECKSUMS >> BUCKET_BITS):
-            if number in self._buckets:
-                checksums, keys = self._buckets[number]
-                at = bisect_left(checksums, first)
-                yield from zip(checksums[at:], keys[at:], strict=True)
+        for number in filter(self._buckets.__contains__, range(first >> BUCKET_BITS, CHECKSUMS >> BUCKET_BITS)):
+            checksums, keys = self._buckets[number]
+            at = bisect_left(checksums, first)
+            yield from zip(checksums[at:], keys[at:], strict=True)
 
 
 def in_order(keys: Iterable[str], first: int) -> list[tuple[int, str]]:
