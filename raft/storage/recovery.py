@@ -236,10 +236,10 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
         raise CorruptLog(str(path), at.offset, str(error)) from None
     contents.segments[-1].size, contents.seed = position, seed
     if last:
-        blank_from = len(raw.rstrip(b"\0"))
-        if blank_from > position:
+        # The preallocated rest is usually blank, and `rstrip` would take milliseconds to find that out.
+        if not raw.endswith(bytes(len(raw) - position)):
             check_torn(raw, position, seed, str(path))
-            contents.cut_bytes = blank_from - position
+            contents.cut_bytes = len(raw.rstrip(b"\0")) - position
         contents.tail_offset, contents.tail = durable, raw[durable:position]
 
 
