@@ -16,6 +16,7 @@ from mufakat_server.services.cli.node_settings import settings_to_serve
 from mufakat_server.services.tools.launcher.errors import UsageError
 from mufakat_server.services.tools.launcher.home import Home
 from tests.cluster.tools import mufakat
+from tests.services.base.failing_start import serve
 
 TOKENS = "MUFAKAT_AUTH_TOKENS=admin:hush-hush"
 
@@ -174,13 +175,11 @@ def test_backup_names_the_invalid_line(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 def test_node_logs_a_warning_only_for_important_names_in_the_environment():
     Path("a-file").touch()
     # The node ends by itself, because it cannot create its data directory.
-    environ = {"AUTH_TOKENS": "admin:hush-hush", "LOG_LEVEL": "debug", "MUFAKAT_DATA_DIR": "a-file/data"}
-    command = [Path(sys.executable).with_name("mufakat"), "serve"]
-
-    log = subprocess.run(command, env=environ, capture_output=True, text=True, check=False).stderr
+    _, log = serve(Path.cwd(), AUTH_TOKENS="admin:hush-hush", LOG_LEVEL="debug", MUFAKAT_DATA_DIR="a-file/data")
 
     warnings = [line["event"] for line in map(json.loads, log.splitlines()) if line["level"] == "warning"]
     assert warnings == ["AUTH_TOKENS: is ignored; perhaps you mean MUFAKAT_AUTH_TOKENS"]

@@ -1,25 +1,24 @@
 """Runs a `mufakat serve` that is expected to exit."""
 
 import json
-import os
-import subprocess
+from contextlib import chdir
 from pathlib import Path
+from tempfile import TemporaryFile
 
-from tests.cluster.tools import COMMAND, ROOT
+from mufakat_server.services.tools.launcher.backends.local import SERVE_COMMAND
+from tests.cluster import forks
 
 
-def serve(folder: Path, *flags: str) -> tuple[int, str]:
+def serve(folder: Path, **environ: str) -> tuple[int, str]:
     """Runs a node that is expected to exit. Returns its exit code and its output."""
-    done = subprocess.run(
-        [*COMMAND, "serve", "--client-port", "0", *flags],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        cwd=folder,
-        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)},
-    )
-    return done.returncode, done.stdout + done.stderr
+    with TemporaryFile("w+") as output, chdir(folder):
+        node = forks.popen(SERVE_COMMAND, env={"MUFAKAT_CLIENT_PORT": "0", **environ}, stdout=output, stderr=output)
+        try:
+            code = node.wait(60)
+        finally:
+            node.kill()
+        output.seek(0)
+        return code, output.read()
 
 
 def last_line(log: str) -> dict[str, str]:

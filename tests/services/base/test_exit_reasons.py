@@ -100,7 +100,7 @@ def test_a_node_reports_the_port_that_is_in_use(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         code, output = serve(
-            tmp_path, "--cluster", "node1=127.0.0.1:8000", "--client-port", str(port), "--peer-port", "1"
+            tmp_path, MUFAKAT_CLUSTER="node1=127.0.0.1:8000", MUFAKAT_CLIENT_PORT=str(port), MUFAKAT_PEER_PORT="1"
         )
 
     last = last_line(output)
@@ -114,7 +114,7 @@ def test_a_node_reports_the_port_that_is_in_use(tmp_path):
 def test_an_unwritable_log_file_gives_a_short_error(tmp_path):
     log = tmp_path / "nowhere" / "node.log"
 
-    code, output = serve(tmp_path, "--log-file", str(log))
+    code, output = serve(tmp_path, MUFAKAT_LOG_FILE=str(log))
 
     last = last_line(output)
     assert code == 1
@@ -128,7 +128,7 @@ def test_the_last_log_line_gives_the_reason_for_the_exit(tmp_path):
     (tmp_path / "data").touch()
     log = tmp_path / "node.log"
 
-    code, output = serve(tmp_path, "--data-dir", str(tmp_path / "data"), "--log-file", str(log))
+    code, output = serve(tmp_path, MUFAKAT_DATA_DIR=str(tmp_path / "data"), MUFAKAT_LOG_FILE=str(log))
 
     assert (code, output) == (1, "")
     last = last_line(log.read_text())

@@ -286,7 +286,7 @@ def test_a_node_exits_if_its_recovery_is_unfinished_and_names_the_command_that_f
     """The command needs no second confirmation."""
     interrupt(data)
 
-    code, output = serve(tmp_path, "--groups", "lock", "--data-dir", str(data))
+    code, output = serve(tmp_path, MUFAKAT_GROUPS="lock", MUFAKAT_DATA_DIR=str(data))
     last = last_line(output)
     assert code == 1
     assert f"`mufakat recover {data / 'lock'}` finishes it" in last["error"]
