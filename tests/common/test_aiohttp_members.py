@@ -30,6 +30,8 @@ CLASSES = {
     "payload": "aiohttp.StreamReader",
     "clone": None,
 }
+#: Matches at least each private member that is not one of `self`. Parsing and walking all modules would take seconds.
+FOREIGN_MEMBER = re.compile(r"(?<!\bself)\._(?!\w*__\b)|\.self\._|(?:get|set|has)attr\(")
 
 
 def is_private(name: object) -> bool:
@@ -67,11 +69,14 @@ def inherited(tree: ast.Module, module: str) -> Iterator[tuple[str, str]]:
 
 
 def sources(folder: Path, package: str) -> Iterator[tuple[ast.Module, str, bool]]:
-    """Yields the syntax tree and the name of each module, and whether it imports aiohttp."""
+    """Yields the syntax tree and the name of each module that may use a private member, and whether it imports
+    aiohttp."""
     for path in folder.rglob("*.py"):
         text = path.read_text("utf-8")
         module = ".".join((package, *path.relative_to(folder).with_suffix("").parts))
-        yield ast.parse(text), module, "import aiohttp" in text or "from aiohttp" in text
+        has_aiohttp = "import aiohttp" in text or "from aiohttp" in text
+        if has_aiohttp or FOREIGN_MEMBER.search(text):
+            yield ast.parse(text), module, has_aiohttp
 
 
 @pytest.mark.long
