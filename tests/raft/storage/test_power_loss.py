@@ -34,10 +34,10 @@ class Counts:
 
     crash_points: int = 0
     states: int = 0
-    second_states: int = 0
     cut: int = 0
     kept_unacknowledged: int = 0
     seen: set[tuple[int, int]] = field(default_factory=set)
+    second_seen: set[tuple[int, int]] = field(default_factory=set)
 
 
 @pytest.mark.parametrize("work", [*EVERY_WORK, *RANDOM_WORK], ids=lambda work: work.__name__)
@@ -46,7 +46,7 @@ def test_every_power_loss_recovers_all_acknowledged_data(work: Work) -> None:
     counts = enumerate_losses(work, PowerLossFiles())
 
     assert counts.states > counts.crash_points / 2
-    assert counts.second_states > 0
+    assert counts.second_seen
     if work in (append, rotate):  # Unacknowledged writes are sometimes kept and sometimes truncated.
         assert 0 < counts.cut < counts.states
         assert 0 < counts.kept_unacknowledged < counts.states
@@ -87,12 +87,17 @@ def enumerate_losses(work: Work, files: PowerLossFiles) -> Counts:
     return counts
 
 
+def is_new(image: Image, allowed: list[State], seen: set[tuple[int, int]]) -> bool:
+    """Many moments leave the same image, which needs only one check. Adds the case to `seen`."""
+    before = len(seen)
+    seen.add((hash(frozenset(image.items())), hash(tuple(allowed))))
+    return len(seen) > before
+
+
 def check_image(image: Image, allowed: list[State], counts: Counts) -> None:
     """Opens a disk image, checks its state, writes to it, and opens it again."""
-    identity = (hash(frozenset(image.items())), hash(tuple(allowed)))
-    if identity in counts.seen:
+    if not is_new(image, allowed, counts.seen):
         return
-    counts.seen.add(identity)
     moments: list[Moment] = []
     files = PowerLossFiles.from_image(image)
     twice = counts.states % SECOND_LOSS_EVERY == 0
@@ -126,5 +131,5 @@ def in_place_of_lost(oracle: Oracle, allowed: list[State]) -> Persist:
 def check_second_loss(moments: list[Moment], allowed: list[State], counts: Counts) -> None:
     for moment in moments:
         for image in moment.images():
-            counts.second_states += 1
-            check_recovered(*opened(PowerLossFiles.from_image(image)), allowed)
+            if is_new(image, allowed, counts.second_seen):
+                check_recovered(*opened(PowerLossFiles.from_image(image)), allowed)
