@@ -6,7 +6,6 @@ It knows no TTL, no move and no limit of work, and its rates must not change. `r
 
 from collections import defaultdict
 from dataclasses import dataclass
-from fractions import Fraction
 from itertools import count
 from typing import Any
 
@@ -16,6 +15,7 @@ from mufakat_server.services.base.replicated.versions import (
     UNORDERED_GROUPS_SINCE,
 )
 from mufakat_server.services.queue.replicated import commands
+from tests.services.queue.limits_model import is_too_fast, per_ms
 
 #: A queue and a message group. The group "" is the queue itself.
 Scope = tuple[str, str]
@@ -63,8 +63,9 @@ class DeliveryTwin:
     # The rules
 
     def _of(self, scope: Scope, *states: str) -> list[Job]:
-        found = [each for each in self.jobs.values() if each.queue == scope[0] and scope[1] in ("", each.group)]
-        return [each for each in found if each.state in states]
+        queue, group = scope
+        jobs = self.jobs.values()
+        return [it for it in jobs if it.queue == queue and (not group or it.group == group) and it.state in states]
 
     def _limit(self, scope: Scope, name: str) -> Any:
         settings = self._settings[scope[0]]
@@ -78,16 +79,15 @@ class DeliveryTwin:
         if scope[1] and self.is_ordered(scope):
             places += sum(each.was_delivered for each in self._of(scope, "delayed"))
         is_full = 0 < self._limit(scope, "concurrency") <= places and not in_batch
-        rate, burst = Fraction(self._limit(scope, "per_second")) / 1000, self._limit(scope, "burst")
-        earlier = enumerate(reversed(self._delivered_ms[scope]), 2)
-        is_too_fast = rate and any(number > burst + rate * (self.now_ms - ms) for number, ms in earlier)
-        return not (
-            self._limit(scope, "paused") or self._held_until_ms[scope] > self.now_ms or is_full or is_too_fast
-        )
+        if is_full or self._limit(scope, "paused") or self._held_until_ms[scope] > self.now_ms:
+            return False
+        rate, burst = per_ms(self._limit(scope, "per_second")), self._limit(scope, "burst")
+        return not (rate and is_too_fast(self._delivered_ms[scope], self.now_ms, rate, burst))
 
-    def _first_of(self, scope: Scope) -> Job | None:
+    def _first_of(self, scope: Scope, ready: list[Job] | None = None) -> Job | None:
         weight = 0 if self.is_ordered(scope) else -1
-        return min(self._of(scope, "ready"), key=lambda each: (weight * each.priority, each.position), default=None)
+        ready = ready or self._of(scope, "ready")
+        return min(ready, key=lambda each: (weight * each.priority, each.position), default=None)
 
     def offered(self, queue: str, *, is_prefix: bool = False) -> list[Job]:
         """Returns the offered messages in delivery order."""
@@ -105,13 +105,15 @@ class DeliveryTwin:
         """Looks at all groups, so that a group which the product forgets makes a difference."""
         everyone = sorted({each.scope for each in self.jobs.values()})
         for scope in (each for each in (*self._changed, *everyone) if each[1]):
-            ready, first = self._of(scope, "ready"), self._first_of(scope)
+            if not (ready := self._of(scope, "ready")):
+                continue
+            first = self._first_of(scope, ready)
             active = next((each for each in ready if each.turn), None)
             if active is not None and active is not first:
                 is_misplaced = active.has_passed if self.is_ordered(scope) else first.priority > active.priority
                 if is_misplaced:
                     active.turn, active.has_passed, active = None, False, None
-            if active is None and first is not None and self._is_open(scope):
+            if active is None and self._is_open(scope):
                 self._offer(active := first)
             if active is not None and not self.is_ordered(scope):
                 active.has_passed |= any(each.position < active.position for each in ready)

@@ -168,8 +168,8 @@ class Ledger:
         self._stopped = set(filter(self._has_too_many_dead, self.store.queues))
 
     def _in(self, queue: str, *states: int, group: str = "") -> list[Account]:
-        there = (each for each in self.present.values() if each.record.queue == queue and each.record.state in states)
-        return [each for each in there if group in ("", each.sent.group)]
+        there = [each for each in self.present.values() if each.record.queue == queue and each.record.state in states]
+        return [each for each in there if each.sent.group == group] if group else there
 
     def _settings(self, account: Account) -> QueueSettings:
         return self.store.queues[account.record.queue].settings

@@ -5,6 +5,8 @@ The model keeps every delivery time, and has no timer and no active message. It 
 
 from collections import defaultdict
 from fractions import Fraction
+from functools import cache
+from math import floor
 
 from mufakat_server.services.base.replicated.versions import UNORDERED_GROUPS_SINCE
 from mufakat_server.services.queue.replicated import commands
@@ -12,6 +14,19 @@ from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT
 
 PLAIN = {"concurrency": 0, "per_second": 0, "burst": 0, "paused": False}
 PLAIN |= {"group_concurrency": 1, "group_per_second": 0, "group_burst": 0}
+
+
+@cache
+def per_ms(per_second):
+    return Fraction(per_second) / 1000
+
+
+def is_too_fast(times, now_ms, rate, burst):
+    """Returns True if one more delivery would exceed `burst + rate * duration` since any of the earlier `times`."""
+    # Multiplied by the denominator, the comparison needs only integers. Fractions would take most of a test's time.
+    numerator, denominator = rate.as_integer_ratio()
+    room, earlier = floor(burst * denominator), enumerate(reversed(times), 2)
+    return any(count * denominator > room + numerator * (now_ms - ms) for count, ms in earlier)
 
 
 class LimitsModel:
@@ -35,8 +50,13 @@ class LimitsModel:
         if scope[1]:
             burst = own.get("burst") or (0 if "per_second" in own else settings["group_burst"])
             settings = {name: settings.get(f"group_{name}", False) for name in PLAIN} | own | {"burst": burst}
-        rate = Fraction(settings["per_second"]) / 1000
-        return settings["concurrency"], rate, settings["burst"] or max(1, 100 * rate), settings["paused"]
+        rate = per_ms(settings["per_second"])
+        return (
+            settings["concurrency"],
+            rate,
+            settings["burst"] or (max(1, 100 * rate) if rate else 1),
+            settings["paused"],
+        )
 
     def judge(self, command, result, store):
         """Call this after each command. Returns a violation, or None."""
@@ -101,8 +121,7 @@ class LimitsModel:
             return "hold"
         if 0 < concurrency <= in_progress:
             return "concurrency"
-        earlier = enumerate(reversed(self.times[scope]), 2)
-        return "rate" if rate and any(count > burst + rate * (now_ms - ms) for count, ms in earlier) else None
+        return "rate" if rate and is_too_fast(self.times[scope], now_ms, rate, burst) else None
 
     def _deliver(self, scope, now_ms):
         self.times[scope].append(now_ms)
