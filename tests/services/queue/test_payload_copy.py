@@ -12,7 +12,7 @@ from mufakat_server.raft.payload_refs import listed_in_all
 from mufakat_server.raft.payloads.reading import PayloadReader
 from mufakat_server.raft.snapshots import transfer
 from mufakat_server.raft.storage.backup import backup_payloads
-from mufakat_server.raft.transport.client import CHUNK_TIMEOUT_S
+from mufakat_server.raft.transport import client
 from tests.services.queue.backlog import FILE_BYTES, backlog_of, text
 from tests.services.queue.lagging import COUNT, Group, delayed, hang, twin_of
 
@@ -23,6 +23,16 @@ pytestmark = pytest.mark.long
 def group():
     with backlog_of(0) as backlog:
         yield Group(backlog)
+
+
+@pytest.fixture
+def stall_s(monkeypatch):
+    """Divides the timeouts of a fetch and of a transfer by three, and returns the latter. It is less than two of the
+    former. Waiting for the real ones would simulate many heartbeats."""
+    monkeypatch.setattr(client, "CHUNK_TIMEOUT_S", client.CHUNK_TIMEOUT_S / 3)
+    monkeypatch.setattr(transfer, "STALL_MS", transfer.STALL_MS // 3)
+    assert client.CHUNK_TIMEOUT_S < transfer.STALL_MS / 1000 < 2 * client.CHUNK_TIMEOUT_S
+    return transfer.STALL_MS / 1000
 
 
 @pytest.mark.parametrize("stays", [0, 1], ids=["all messages leave", "each file keeps a message"])
@@ -82,11 +92,11 @@ def test_a_copy_continues_at_the_new_leader_when_the_leader_freezes(group):
     assert group.accepts_writes(group.other)
 
 
-def test_a_leader_whose_reads_hang_costs_one_timeout(group):
+def test_a_leader_whose_reads_hang_costs_one_timeout(group, stall_s):
     with patch.object(group.backlog.replica(group.leader).payloads, "serve", hang):
         group.mend_leader_last()
 
-        group.wait_installed(seconds=CHUNK_TIMEOUT_S + 15)
+        group.wait_installed(seconds=stall_s)
 
     assert not group.follower.payloads.files.damaged
 
@@ -232,7 +242,7 @@ def test_a_follower_takes_no_payload_from_an_entry_that_a_later_leader_has_repla
 
 @pytest.mark.parametrize("fault", ["timeout", "wrong bytes", "no descriptors"])
 @pytest.mark.catches("missing_reply_counts_as_damage")
-def test_a_follower_waits_for_a_payload_that_the_leader_has_not_reported_as_damaged(group, fault):
+def test_a_follower_waits_for_a_payload_that_the_leader_has_not_reported_as_damaged(group, fault, stall_s):
     group.backlog.damage(group.other, 100)
     reader, files = group.backlog.replica(group.leader).payloads, group.backlog.files(group.leader)[0]
     open_readonly = files.open_readonly
@@ -249,8 +259,8 @@ def test_a_follower_waits_for_a_payload_that_the_leader_has_not_reported_as_dama
     }
     with patch.object(*faults[fault]):
         group.mend_leader_last()
-        group.world.sleep(CHUNK_TIMEOUT_S + 15)
+        group.world.sleep(stall_s)
         assert "1 payloads of the leader's snapshot are missing" in group.follower.status().not_ready_reason
 
-    group.wait_installed(seconds=CHUNK_TIMEOUT_S + 15)
+    group.wait_installed(seconds=stall_s)
     assert not group.follower.payloads.files.damaged
