@@ -3,10 +3,12 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager
+from functools import cache
 from typing import Any
 
 from aiohttp.test_utils import TestClient
 
+from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.capabilities import FullReplica, LeaderLog, ServicePeers
@@ -436,6 +438,17 @@ class Replica(FullReplica):
         return 1_800
 
 
+@cache
+def _settings_of(node: str, service: str, nodes: tuple[str, ...]) -> Settings:
+    environ = {
+        "MUFAKAT_NODE_ID": node,
+        "MUFAKAT_GROUPS": service,
+        "MUFAKAT_CLUSTER": ",".join(f"{each}=127.0.0.1:{8000 + number}" for number, each in enumerate(nodes)),
+        "MUFAKAT_CLUSTER_SECRET": "only for these tests",
+    }
+    return load_settings(environ)
+
+
 class Cluster:
     """The nodes of one group, each with its own HTTP server. Their log starts with `version`."""
 
@@ -445,17 +458,10 @@ class Cluster:
         self.clients: dict[str, Any] = {}
         self._over, self._starting = over, asyncio.Lock()
         self.hosts: dict[str, NodeContext] = {}
-        settings = {
-            "MUFAKAT_GROUPS": service,
-            "MUFAKAT_CLUSTER": ",".join(f"{node}=127.0.0.1:{8000 + number}" for number, node in enumerate(nodes)),
-            "MUFAKAT_CLUSTER_SECRET": "only for these tests",
-        }
         for node in nodes:
             replica = Replica(node, self.log)
             replica.machine.apply(ApplyContext(0, self.log.time_ms), encode_command(RaiseVersion(version)))
-            context = NodeContext(
-                load_settings({"MUFAKAT_NODE_ID": node, **settings}), Metrics(), "boot", {service: replica}
-            )
+            context = NodeContext(_settings_of(node, service, nodes), Metrics(), "boot", {service: replica})
             replica.service = self.log.service.attach(context, replica)
             self.hosts[node] = context
         if replica.service.withheld is not None:

@@ -86,7 +86,7 @@ async def test_values_are_returned_byte_for_byte(cluster):
     async with cluster.clients["node1"].post("/cache/put", data=body, headers=headers) as response:
         assert response.status == 200
 
-    async with cluster.clients["node2"].post("/cache/get", json={"key": "k"}) as response:
+    async with (await cluster.client("node2")).post("/cache/get", json={"key": "k"}) as response:
         assert value in await response.read()
 
 

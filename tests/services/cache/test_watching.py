@@ -67,7 +67,7 @@ class Stream:
 
 @asynccontextmanager
 async def watch(cluster: Cluster, query: str, node: str = "node1", **headers: str) -> AsyncIterator[Stream]:
-    async with cluster.clients[node].get(f"/cache/watch?{query}", headers=headers) as response:
+    async with (await cluster.client(node)).get(f"/cache/watch?{query}", headers=headers) as response:
         assert response.status == 200
         assert response.headers["Content-Type"] == "text/event-stream"
         stream = Stream(response)

@@ -1,10 +1,11 @@
 """Provides a lock state machine and a two-node lock cluster as fixtures."""
 
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 
 import pytest
 
-from tests.services.cluster import Cluster, serving_cluster
+from tests.services.cluster import Cluster
 from tests.services.lock.driver import Driver
 from tests.services.over_stream import Over
 
@@ -16,5 +17,7 @@ def driver() -> Driver:
 
 @pytest.fixture
 async def cluster(over: Over) -> AsyncIterator[Cluster]:
-    async with serving_cluster("lock", ("node1", "node2"), over) as cluster:
+    """The HTTP servers of the other nodes start on demand, because many tests use only the first node."""
+    async with aclosing(Cluster("lock", ("node1", "node2"), over)) as cluster:
+        await cluster.client("node1")
         yield cluster
