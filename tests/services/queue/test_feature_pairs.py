@@ -11,7 +11,7 @@ from tests.tiers import seeds
 @pytest.mark.long
 @pytest.mark.parametrize("pair", list(combinations(FEATURES, 2)), ids="+".join)
 @pytest.mark.parametrize(
-    "numbers", [pytest.param(range(2), id="few"), pytest.param(range(2, 50), id="many", marks=pytest.mark.nightly)]
+    "numbers", [pytest.param(range(2), id="few"), pytest.param(range(1, 50), id="many", marks=pytest.mark.nightly)]
 )
 def test_every_message_is_accounted_for_with_each_pair_of_features(pair, numbers):
     effects = set()
@@ -20,6 +20,9 @@ def test_every_message_is_accounted_for_with_each_pair_of_features(pair, numbers
 
         assert ledger.broken == {}, f"seed {seed}"
         effects |= {frozenset(each.features) for each in ledger.accepted}
+        # The second seed is nightly, unless the first one has not combined the features.
+        if seed == 0 and frozenset(pair) in effects:
+            break
     assert frozenset(pair) in effects, "both features must have an effect on the same message"
 
 
