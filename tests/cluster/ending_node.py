@@ -72,5 +72,7 @@ if __name__ == "__main__":
     # The test may run under nohup(1).
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
     sys.meta_path.insert(0, FailingImport())
+    # The fork server has imported it already.
+    sys.modules.pop("mufakat_server.services.app", None)
     process._watch_directory = watch_markers
     sys.exit(main(["serve"]))

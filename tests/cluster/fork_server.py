@@ -1,30 +1,40 @@
-"""Imports the server once, and forks a node for each request of `tests.cluster.forks`.
+"""Imports the server once, and forks a process for each request of `tests.cluster.forks`.
 
-Requests arrive on standard input, a Unix socket. Each has these descriptors: a connection, the node's output and,
-optionally, the lock of its data directory. The connection carries a JSON line with the environment and the working
-directory. The replies on it are the node's process id and, later, its exit code.
+Requests arrive on standard input, a Unix socket. Each has these descriptors: a connection, the three standard streams
+and, optionally, the lock of a data directory. The connection carries a JSON line with the arguments of Python, the
+environment and the working directory. The replies on it are the process id and, later, the exit code.
 """
 
 import gc
 import json
 import os
+import runpy
 import signal
 import socket
 import sys
 from contextlib import suppress
 from importlib import import_module
 
-from mufakat_server.services.cli import entry
 from mufakat_server.services.server.process_file import INHERITED_VARIABLE
 
-PRELOADED = ("mufakat_cli.commands", "mufakat_server.services.cli.main", "mufakat_server.services.app")
+#: The first module puts the library on the path. The last four are for the lazy imports of nodes and stubs.
+PRELOADED = (
+    "mufakat_server.services.cli.entry",
+    "mufakat_cli.commands",
+    "mufakat_server.services.cli.main",
+    "mufakat_server.services.app",
+    "encodings.idna",
+    "http.server",
+    "pkgutil",
+    "uvloop",
+)
 
 
 def fork_for_each_request() -> list[int]:
     """Returns only in a fork, with the descriptors of its request. The server exits when its client does."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     with socket.socket(fileno=os.dup(0)) as requests:
-        while descriptors := socket.recv_fds(requests, 1, 3)[1]:
+        while descriptors := socket.recv_fds(requests, 1, 5)[1]:
             if not os.fork():
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 return descriptors
@@ -33,15 +43,13 @@ def fork_for_each_request() -> list[int]:
     os._exit(0)
 
 
-def become_node(connection: int, output: int, lock: int | None = None) -> None:
-    """Forks again, and returns only in the node. The parent stays to report the exit code."""
-    with open(os.devnull) as nothing:
-        os.dup2(nothing.fileno(), 0)
-    os.dup2(output, 1)
-    os.dup2(output, 2)
-    os.close(output)
+def become_process(connection: int, stdin: int, stdout: int, stderr: int, lock: int | None = None) -> list[str]:
+    """Forks again, and returns the arguments only in the child. The parent stays to report the exit code."""
+    for number, stream in enumerate((stdin, stdout, stderr)):
+        os.dup2(stream, number)
+        os.close(stream)
     with open(connection) as lines:
-        environ, folder = json.loads(lines.readline())
+        arguments, environ, folder = json.loads(lines.readline())
         if pid := os.fork():
             if lock is not None:
                 os.close(lock)
@@ -56,6 +64,7 @@ def become_node(connection: int, output: int, lock: int | None = None) -> None:
         # Only the launcher detaches its nodes. The others end with the process group of the tests.
         os.setsid()
         os.environ[INHERITED_VARIABLE] = str(lock)
+    return arguments
 
 
 def report(connection: int, number: int) -> None:
@@ -67,10 +76,17 @@ def report(connection: int, number: int) -> None:
 if __name__ == "__main__":
     # After Ctrl-C, the fixtures still wait for the exit codes.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    gc.disable()
     for name in PRELOADED:
-        import_module(name)
+        # uvloop is optional.
+        with suppress(ModuleNotFoundError):
+            import_module(name)
     # Otherwise each node's first collection would copy all shared memory.
     gc.freeze()
-    become_node(*fork_for_each_request())
-    sys.argv[1:] = ["serve"]
-    entry.main()
+    gc.enable()
+    match become_process(*fork_for_each_request()):
+        case ["-P", "-m", module, *words]:
+            sys.argv[1:] = words
+            runpy.run_module(module, run_name="__main__")
+        case [script]:
+            runpy.run_path(script, run_name="__main__")

@@ -1,10 +1,10 @@
 """Runs nodes with `mufakat serve` and only environment variables, as containers and servers do."""
 
 import shutil
-import subprocess
 from pathlib import Path
 
 from bench.node import START_SECONDS_MAX, Node, wait_all_ready
+from tests.cluster import forks
 from tests.cluster.tools import COMMAND, ask, free_node_port, node_environ, start_node, wait_until
 
 ADMIN = "a-token-of-the-admin-0123"
@@ -44,7 +44,9 @@ class Servers:
 
     def start(self, *ids: str, command: tuple[str, ...] = COMMAND) -> None:
         for id in ids:
-            self.nodes[id] = start_node(self.ports[id], command=command, **self._settings_of(id))
+            self.nodes[id] = start_node(
+                self.ports[id], command=command, popen=forks.popen_with_releases, **self._settings_of(id)
+            )
 
     def kill(self, *ids: str) -> None:
         for id in ids:
@@ -67,10 +69,9 @@ class Servers:
         assert found == status, answer
         return answer
 
-    def run(self, id: str, *words, code: int = 0, input: bytes | None = None):
+    def run(self, id: str, *words, code: int = 0, input: bytes = b""):
         """Runs a command with the environment of a node. Returns its output, and after a failure its errors."""
-        command, environ = [*COMMAND, *map(str, words)], node_environ(**self._settings_of(id))
-        done = subprocess.run(command, env=environ, input=input, capture_output=True, timeout=180)
+        done = forks.run(map(str, words), env=node_environ(**self._settings_of(id)), input=input, timeout=180)
         assert done.returncode == code, done.stderr.decode()
         is_backup = words == ("backup", "-")
         return done.stdout if is_backup else (done.stderr if code else done.stdout).decode()

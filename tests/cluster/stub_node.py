@@ -98,7 +98,7 @@ def status() -> dict[str, object]:
 class Answers(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         known = {"ok": True, "id": NODE_ID, "cluster": os.environ["MUFAKAT_CLUSTER_ID"]}
-        answer = status() if self.path == "/status" else known
+        answer = status() if self.path == "/status" else dict(os.environ) if self.path == "/environ" else known
         body = json.dumps(answer).encode()
         self.send_response(401 if self.path == "/status" and (FOLDER / "other_token").exists() else 200)
         self.send_header("Content-Length", str(len(body)))

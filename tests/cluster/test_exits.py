@@ -14,8 +14,9 @@ from mufakat_server.services.server.last_run import LAST_RUN_NAME, REASON_LENGTH
 from mufakat_server.services.server.process_file import LockState
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes
 from mufakat_server.services.tools.launcher.logs.exits import Exit, container_exit, process_exit
+from tests.cluster.forks import ENDING
 from tests.cluster.load import Clients
-from tests.cluster.tools import NODES, Cluster, mark, mufakat, patched_cluster, running, wait_until
+from tests.cluster.tools import NODES, Cluster, mark, mufakat, running, running_cluster, wait_until
 
 NO_REASON = "it recorded no reason; possible causes are SIGKILL or a crash of the interpreter"
 ABORTED = "Fatal Python error: Aborted"
@@ -23,7 +24,7 @@ ABORTED = "Fatal Python error: Aborted"
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with patched_cluster(tmp_path_factory.mktemp("exits"), "ending_node") as made:
+    with running_cluster(tmp_path_factory.mktemp("exits"), serve_command=ENDING) as made:
         yield made
 
 

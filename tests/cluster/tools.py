@@ -25,7 +25,6 @@ from click.testing import CliRunner, Result
 from bench.node import START_SECONDS_MAX, Node
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.tools.launcher.backends.backend import Backend
-from mufakat_server.services.tools.launcher.backends.local import SERVE_COMMAND
 from mufakat_server.services.tools.launcher.commands.nodes import start_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, up
@@ -35,18 +34,15 @@ from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from mufakat_server.services.tools.launcher.processes import holder, is_port_free, kill_all
 from mufakat_server.services.tools.launcher.redis_ports import redis_port
 from tests.cluster import forks
+from tests.cluster.forks import COMMAND as COMMAND
 from tests.cluster.forks import NO_PUBLIC_CAS
+from tests.cluster.forks import STUB as STUB
 from tests.helpers import WITHIN_SECONDS
 
 ROOT = Path(__file__).parents[2]
 GROUPS = ("lock", "queue", "cache")
 #: The nodes of the combined topology.
 NODES = ("node1", "node2", "node3")
-
-#: The `mufakat` command of this clone.
-COMMAND = SERVE_COMMAND[:-1]
-#: The command that starts a stub node.
-STUB = (sys.executable, str(Path(__file__).with_name("stub_node.py")))
 
 #: Keeps the ports of test clusters below the range of ephemeral ports.
 PORT_OFFSET_MAX = 14_000
@@ -320,9 +316,7 @@ def mufakat(home: Home, *arguments: str) -> Result:
 
 def environ_of(shell: LauncherContext, node_id: str) -> dict[str, str]:
     """Returns the environment of a stub node. For a fork, /proc shows that of its server."""
-    pid = shell.require_backend().processes()[node_id].pid
-    pairs = Path(f"/proc/{pid}/environ").read_text().split("\0")
-    return dict(pair.split("=", 1) for pair in pairs if "=" in pair)
+    return call(shell.require_backend().topology.node(node_id).client_port, "/environ")[1]
 
 
 def served(surroundings: LauncherContext) -> list[str | None]:

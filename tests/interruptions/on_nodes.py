@@ -7,7 +7,6 @@ from unittest.mock import patch
 from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
 from mufakat_server.services.tools.transfer import writer
-from tests.cluster import forks
 from tests.cluster.servers import Servers
 from tests.cluster.tools import GROUPS, ask, call, reasons, running_cluster, wait_raised, wait_until
 from tests.services.crash_injection import run_until
@@ -24,9 +23,6 @@ class OnCluster(Scenario):
     def set_up(self):
         self.cluster = self.stack.enter_context(running_cluster(self.home.root))
         self.port, self.numbers, self.written = self.cluster.port("node1"), count(), []
-        # A killed command must not take the parent of its new nodes with it.
-        for replica in "45":
-            forks.server_for(replica)
         wait_raised(self.port)
 
     def backend(self):
