@@ -44,6 +44,9 @@ def shared_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def shared(shared_nodes: Cluster) -> Cluster:
-    """Like `combined`, but tests share the cluster. A test may kill nodes, but must leave their data and members."""
+    """Like `combined`, but tests share the cluster. A test may kill nodes, but must leave their data and members.
+
+    Only the main tier uses it. In the later tiers it would idle for minutes, which costs more than a few starts.
+    """
     shared_nodes.start(*NODES)
     return shared_nodes

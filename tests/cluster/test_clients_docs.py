@@ -26,9 +26,9 @@ process.exit(0);
 
 
 @pytest.mark.skipif(not which("node"), reason="Node.js is not here")
-def test_javascript_client_applies_each_request_exactly_once(shared, tmp_path):
+def test_javascript_client_applies_each_request_exactly_once(combined, tmp_path):
     use = USE
-    for number, port in enumerate(shared.ports()):
+    for number, port in enumerate(combined.ports()):
         use = use.replace(f":{8000 + number}", f":{port}")
     file = tmp_path / "client.mjs"
     file.write_text(PROGRAM.replace("export class", "class") + use + COUNT)
@@ -39,7 +39,7 @@ def test_javascript_client_applies_each_request_exactly_once(shared, tmp_path):
         try:
             assert "token:" in client.stdout.readline()
             assert client.stdout.readline() == "some\n"
-            kill_nodes(shared.surroundings, [shared.leader("cache")])
+            kill_nodes(combined.surroundings, [combined.leader("cache")])
             client.wait(30)
             # `communicate` would miss the lines that `readline` has already buffered.
             told = client.stdout.read()

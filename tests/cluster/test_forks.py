@@ -16,8 +16,8 @@ def parent_of(pid):
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
-def test_each_replica_comes_from_an_interpreter_with_its_own_hash_seed(shared):
-    servers = {parent_of(parent_of(each.pid)) for each in shared.backend.processes().values()}
+def test_each_replica_comes_from_an_interpreter_with_its_own_hash_seed(combined):
+    servers = {parent_of(parent_of(each.pid)) for each in combined.backend.processes().values()}
 
     assert len(servers) == 3
     for pid in servers:

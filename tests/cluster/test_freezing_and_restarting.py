@@ -238,10 +238,10 @@ def test_interrupted_restart_prints_the_command_that_finishes_it(stubs, monkeypa
 
 
 @pytest.mark.long
-def test_commands_report_a_partition_and_restart_ends_it(shared):
-    home = shared.surroundings.home
+def test_commands_report_a_partition_and_restart_ends_it(combined):
+    home = combined.surroundings.home
     try:
-        assert call(shared.port("node3"), "/admin/partition", {"seconds": 3_600})[0] == 200
+        assert call(combined.port("node3"), "/admin/partition", {"seconds": 3_600})[0] == 200
         described = r"is partitioned from its peers on request, for another [^;]+; `mufakat heal` ends this"
         row = rf"(?s)node3 +lock +\S+ +\d+ +partitioned.*node3: {described}"
 
@@ -250,9 +250,9 @@ def test_commands_report_a_partition_and_restart_ends_it(shared):
         for command in (("up",), ("start", "node3"), ("restart", "node1")):
             wait_until(lambda command=command: re.search(described, mufakat(home, *command).output))
     finally:
-        restart_nodes(shared.surroundings, ["node3"])
+        restart_nodes(combined.surroundings, ["node3"])
 
-    assert call(shared.port("node3"), "/status")[1]["partition"] is None
+    assert call(combined.port("node3"), "/status")[1]["partition"] is None
 
 
 @pytest.mark.nightly
