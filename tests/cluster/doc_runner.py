@@ -17,7 +17,7 @@ from typing import Any
 
 from mufakat_server.services.tools.launcher.home import Home
 from tests.cluster.forks import NO_PUBLIC_CAS
-from tests.cluster.tools import ROOT, kill_nodes_of
+from tests.cluster.tools import ROOT, kill_nodes_of, running_cluster
 
 #: Timeout of one command. `make up` fails after 90 seconds without progress.
 COMMAND_SECONDS_MAX = 100.0
@@ -155,3 +155,10 @@ def shell_for_make(home: Path, offset: int, topology: str = "combined") -> Itera
             yield reader
     finally:
         kill_nodes_of(Home(home))
+
+
+@contextmanager
+def shell_with_cluster(home: Path) -> Iterator[DocRunner]:
+    """Yields a shell as after `make up`. The nodes are forks, which start much faster."""
+    with running_cluster(home) as cluster, shell_for_make(home, cluster.port_offset) as reader:
+        yield reader

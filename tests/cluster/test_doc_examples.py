@@ -1,4 +1,4 @@
-"""Runs the examples of the README, the quickstart and the guides on a cluster started by `make up`."""
+"""Runs the examples of the README, the quickstart and the guides in a shell."""
 
 import json
 import re
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.doc_runner import DocRunner, answers_in, is_like, shell_for_make
+from tests.cluster.doc_runner import DocRunner, answers_in, is_like, shell_for_make, shell_with_cluster
 from tests.cluster.tools import free_port_offset
 from tests.helpers import code_blocks
 
@@ -15,8 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocRunner]:
-    with shell_for_make(tmp_path_factory.mktemp("home"), free_port_offset("combined")) as reader:
-        reader.type("make up")
+    with shell_with_cluster(tmp_path_factory.mktemp("home")) as reader:
         yield reader
 
 
@@ -37,18 +36,6 @@ def test_limits_example_shows_and_changes_a_limit(reader):
     reader.type(change)
 
     assert next(answers_in(reader.type(show)))["groups"]["cache"]["lines_max"]["value"] == 2_000_000
-
-
-def test_backups_page_restores_the_earlier_state(tmp_path):
-    back_up, restore, _ = code_blocks("operate/backups.md", "sh")
-    with shell_for_make(tmp_path / "home", free_port_offset("combined")) as reader:
-        reader.type(f'make up && PATH="$PWD/.venv/bin:$PATH" && cd {tmp_path}')
-
-        script = f"mufakat cache put day yesterday\n{back_up}mufakat cache put day today\n{restore}"
-        for command in script.replace("separated", "combined").splitlines():
-            reader.type(command)
-
-        assert reader.type("mufakat cache get day") == "yesterday\n"
 
 
 @pytest.mark.nightly
@@ -72,6 +59,18 @@ def test_storage_page_recovers_a_lock_from_the_last_disk(tmp_path):
 )
 def test_page_examples_produce_the_documented_output(page, reader):
     reader.read(page)
+
+
+def test_backups_page_restores_the_earlier_state(tmp_path):
+    back_up, restore, _ = code_blocks("operate/backups.md", "sh")
+    with shell_with_cluster(tmp_path / "home") as reader:
+        reader.type(f'PATH="$PWD/.venv/bin:$PATH" && cd {tmp_path}')
+
+        script = f"mufakat cache put day yesterday\n{back_up}mufakat cache put day today\n{restore}"
+        for command in script.replace("separated", "combined").splitlines():
+            reader.type(command)
+
+        assert reader.type("mufakat cache get day") == "yesterday\n"
 
 
 def pattern_of(shown: str) -> str:
