@@ -387,6 +387,7 @@ def test_other_cluster_on_the_same_ports_is_detected_and_gets_no_token(
             told = cluster_view_of(ours.require_backend()).find("node1").status
             assert f"is node1 of the cluster {theirs}, not node1 of this cluster ({cluster.id})" in str(told)
 
+        monkeypatch.setattr(waiting, "ELECTION_SECONDS_MAX", 0.2)
         with pytest.raises(ClusterError, match="has no leader"):
             kill_leader(ours, "lock")
         assert len(running(ours.home)) == len(running(stubs.home)) == 3
