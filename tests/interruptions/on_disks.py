@@ -3,6 +3,7 @@
 import gzip
 import shutil
 from dataclasses import replace
+from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 import pytest
@@ -51,6 +52,22 @@ def remove(*folders) -> None:
     for each in folders:
         if each.exists():
             shutil.rmtree(each)
+
+
+class Original:
+    """A copy of some folders. To put them back is much faster than to create their content again."""
+
+    def __init__(self, scenario, *folders):
+        # The copies stay outside the scenario's folder, whose paths the test compares.
+        outside = scenario.stack.enter_context(TemporaryDirectory(dir=scenario.folder.parent))
+        self._copies = {each: f"{outside}/{each.name}" for each in folders}
+        for folder, copy in self._copies.items():
+            shutil.copytree(folder, copy, symlinks=True)
+
+    def put_back(self):
+        for folder, copy in self._copies.items():
+            remove(folder)
+            shutil.copytree(copy, folder, symlinks=True)
 
 
 class OnLocalCluster(Scenario):
@@ -116,11 +133,13 @@ class Abandon(OnLocalCluster):
         super().set_up()
         super().arrange()
         steps = run_until(-1, lambda: self.succeed(*self.restore)).done
-        self.interrupted_at = steps.index(f"rename {self.folders('queue')[1]}.restoring")
+        interrupted_at = steps.index(f"rename {self.folders('queue')[1]}.restoring")
+        super().arrange()
+        run_until(interrupted_at, lambda: self.succeed(*self.restore))
+        self.original = Original(self, self.home.root, self.folder / "other disk")
 
     def arrange(self):
-        super().arrange()
-        run_until(self.interrupted_at, lambda: self.succeed(*self.restore))
+        self.original.put_back()
         remove(*(self.folder / "tmp").iterdir())
 
 
@@ -128,10 +147,15 @@ class Wipe(OnLocalCluster):
     command, named = ("down", "--wipe"), "down --wipe"
     nothing_to_do = "No cluster is up"
 
-    def arrange(self):
+    def set_up(self):
+        super().set_up()
         super().arrange()
         self.succeed(*self.restore, "--group", "lock")
         self.succeed(*self.restore, "--group", "queue")
+        self.original = Original(self, self.home.root, self.folder / "other disk")
+
+    def arrange(self):
+        self.original.put_back()
 
     def state(self):
         return super().state(), self.home.cluster_path.exists()
@@ -158,10 +182,11 @@ class Recover(Scenario):
     def set_up(self):
         self.data_dir = self.folder / "node1" / "data"
         self.command = ("recover", self.data_dir, "--yes")
+        write_node(self.data_dir)
+        self.original = Original(self, self.data_dir)
 
     def arrange(self):
-        remove(self.data_dir)
-        write_node(self.data_dir)
+        self.original.put_back()
 
     def state(self):
         asides = [content_of(each) for each in sorted(self.data_dir.glob("*.recovered-*"))]

@@ -54,8 +54,9 @@ class Scenario:
 
     def paths(self) -> set[str]:
         """Returns all paths outside the folders of groups. `#` replaces times, process ids and random digits."""
+        found = set()
         # Unlike `rglob`, this accepts that a node deletes a folder in the meantime.
-        listed = ((root, name) for root, folders, files in os.walk(self.folder) for name in (*folders, *files))
-        found = (Path(root, name).relative_to(self.folder) for root, name in listed)
-        outside = (path for path in found if not any(part.partition(".")[0] in GROUPS for part in path.parts[:-1]))
-        return {re.sub(r"\d[\dT-]{2,}", "#", str(path)) for path in outside}
+        for root, folders, files in os.walk(self.folder):
+            found.update(os.path.join(root, name).removeprefix(f"{self.folder}/") for name in (*folders, *files))
+            folders[:] = (name for name in folders if name.partition(".")[0] not in GROUPS)
+        return {re.sub(r"\d[\dT-]{2,}", "#", path) for path in found}

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from mufakat_server.raft.storage import segment
 from mufakat_server.services.tools.launcher.journals import remove_journal
 from mufakat_server.services.tools.launcher.recovery import restoring, sending
 from tests.cluster.tools import wait_until
@@ -52,6 +53,12 @@ CASES = [
 def own_temporary_folder(tmp_path, monkeypatch):
     (tmp_path / "tmp").mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
+
+
+@pytest.fixture(autouse=True)
+def small_segments(monkeypatch):
+    """The commands and the checks write and read thousands of logs, which would each have 1 MiB of zeroes."""
+    monkeypatch.setattr(segment, "PREALLOCATE_BYTES", 16_384)
 
 
 @pytest.mark.nightly_except("restore, two groups", "restore --[ad]*", "recover", "down --wipe", "backup --*")
