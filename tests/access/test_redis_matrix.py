@@ -4,6 +4,7 @@ In a command, `@` stands for the beginning of a key or channel. Each command is 
 keys, and once more for each place with another team's key there.
 """
 
+import re
 from contextlib import AsyncExitStack
 from itertools import product
 
@@ -67,15 +68,15 @@ BY_ROLE = {
 EXAMPLES = [(role, each.strip()) for role, text in BY_ROLE.items() for each in text.split(";")]
 
 READS_KEY = "return redis.call('get', KEYS[1])"
-#: Creates the keys of both teams again.
-RESET = """
-for _, p in ipairs(ARGV) do
-  redis.call('del', p..'s', p..'l', p..'h', p..'t', p..'z', p..'x', p..'u', p..'v')
-  redis.call('set', p..'s', 1); redis.call('rpush', p..'l', 1); redis.call('hset', p..'h', 'f', 1)
-  redis.call('sadd', p..'t', 1); redis.call('zadd', p..'z', 1, 1); redis.call('xadd', p..'x', '1-1', 'f', 1)
-  redis.call('xgroup', 'create', p..'x', 'g', 0)
-end
-"""
+#: The commands that create the keys. All other keys are missing.
+CREATING = {
+    "s": ["set @s 1"],
+    "l": ["rpush @l 1"],
+    "h": ["hset @h f 1"],
+    "t": ["sadd @t 1"],
+    "z": ["zadd @z 1 1"],
+    "x": ["xadd @x 1-1 f 1", "xgroup create @x g 0"],
+}
 #: These commands change the state of the connection, so the next command needs a new one.
 STATEFUL = ("quit", "reset", "multi", "watch", "subscribe", "psubscribe", "ssubscribe", "monitor")
 
@@ -100,6 +101,15 @@ async def connect(port):
             return client
 
         yield connect
+
+
+async def reset_keys(admin, text):
+    """Puts the keys of a command into their initial state, for both teams."""
+    if letters := re.findall(r"@(\w)", text):
+        lines = ["del @" + " @".join(letters), *(line for each in {*letters} for line in CREATING.get(each, ()))]
+        commands = [line.replace("@", prefix).split() for prefix in (OWN, OTHER) for line in lines]
+        *_, replies = await admin.together(("multi",), *commands, ("exec",))
+        assert len(replies) == len(commands) and not any(isinstance(each, Refused) for each in replies), replies
 
 
 async def alone(client, words):
@@ -137,7 +147,7 @@ async def test_commands_allow_exactly_the_right_tokens(connect, role):
         for prefixes, user, send in product(variants(text), USERS, ways):
             words = [placeholders.get(word, word) for word in (await filled(text, prefixes)).split()]
             if is_changed:
-                assert await admin("eval", RESET, 0, OWN, OTHER) is None
+                await reset_keys(admin, text)
             needed = "admin" if user.is_limited and name in ("flushall", "flushdb") else role
             expected = "done" if user.may(needed, prefixes) else "NOAUTH" if user.role == "public" else "NOPERM"
             reply = await send(await connect(user) if name in STATEFUL else clients[user], words)

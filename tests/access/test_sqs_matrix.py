@@ -69,9 +69,12 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
         _, answer = await site.sqs(ADMIN, "ReceiveMessage", QueueUrl=site.queue_url(f"{prefix}sqs"))
         return answer["Messages"][0]["ReceiptHandle"]
 
+    is_changed = True
     for prefixes, user in product(variants(text), USERS):
-        await create_queues(site, name)
+        if is_changed:
+            await create_queues(site, name)
         code, _ = await site.sqs(user, name, **json.loads(await filled(text, prefixes, new_id)))
+        is_changed = role != "reader" and code not in ACCESS_ERRORS
         # An allowed request may still fail, for example with a handle that belongs to another queue.
         found[prefixes, user.name] = code if code in ACCESS_ERRORS else None
         expected[prefixes, user.name] = None if user.may(role, prefixes) else ACCESS_ERRORS[user.role == "public"]
