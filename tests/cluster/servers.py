@@ -42,6 +42,9 @@ class Servers:
             **self.settings,
         }
 
+    def environ_of(self, id: str) -> dict[str, str]:
+        return node_environ(**self._settings_of(id))
+
     def start(self, *ids: str, command: tuple[str, ...] = COMMAND) -> None:
         for id in ids:
             self.nodes[id] = start_node(
@@ -71,7 +74,7 @@ class Servers:
 
     def run(self, id: str, *words, code: int = 0, input: bytes = b""):
         """Runs a command with the environment of a node. Returns its output, and after a failure its errors."""
-        done = forks.run(map(str, words), env=node_environ(**self._settings_of(id)), input=input, timeout=180)
+        done = forks.run(map(str, words), env=self.environ_of(id), input=input, timeout=180)
         assert done.returncode == code, done.stderr.decode()
         is_backup = words == ("backup", "-")
         return done.stdout if is_backup else (done.stderr if code else done.stdout).decode()

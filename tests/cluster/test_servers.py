@@ -1,7 +1,10 @@
 """Tests the commands in the environment of a node, and the start of empty nodes from a backup."""
 
 import pytest
+from click.testing import CliRunner
 
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.tools.launcher.commands import member_sets
 from mufakat_server.services.tools.launcher.node_client import NodeClient
 from mufakat_server.services.tools.launcher.recovery import sending
 from mufakat_server.services.tools.launcher.recovery.restoring import verified
@@ -25,7 +28,7 @@ def acquire(servers, id, key):
     return servers.ask(id, "/lock/acquire", {"key": key, "client_id": "me", "ttl": 600})["token"]
 
 
-def test_commands_find_the_cluster_and_change_its_members(tmp_path):
+def test_commands_find_the_cluster_and_change_its_members(tmp_path, monkeypatch):
     with Servers(tmp_path, groups="lock") as servers:
         servers.start(*FIRST)
         servers.wait_ready(*FIRST)
@@ -43,9 +46,15 @@ def test_commands_find_the_cluster_and_change_its_members(tmp_path):
         servers.wipe("n1")
         servers.start("n1")
         servers.wait_logs("n1", "member remove n1")
-        assert "n1 is not ready for `lock`" in servers.run("n1", "member", "set", three, code=1)
+        servers.wait_ready("n2", "n3", "n4")
+        # n1 stays unready, so both commands use up this time.
+        monkeypatch.setattr(member_sets, "READY_SECONDS_MAX", 0.9)
+        runner = CliRunner(env=servers.environ_of("n1"))
+        refused = runner.invoke(main, ["member", "set", three])
+        assert refused.exit_code == 1 and "n1 is not ready for `lock`" in refused.stderr, refused.output
         assert len(members(servers, "n2")) == 4
-        assert "n4 was removed" in servers.run("n1", "member", "set", "--force", three)
+        forced = runner.invoke(main, ["member", "set", "--force", three])
+        assert forced.exit_code == 0 and "n4 was removed" in forced.stdout, forced.output
 
         servers.run("n1", "member", "remove", "n1", "--node", f"localhost:{servers.ports['n1']}")
         servers.wait_ready("n1")
