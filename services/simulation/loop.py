@@ -131,7 +131,8 @@ class Process:
             self._remains.append(handle)
             return
         self._ready.append(handle)
-        self._schedule()
+        if not self._is_scheduled:
+            self._schedule()
 
     def when_running(self, call: Callable[[], object]) -> None:
         """Calls `call` now if the process runs, after `thaw` if it is frozen, and never if it is dead."""
@@ -174,7 +175,7 @@ class Process:
         if not self._is_scheduled and self._ready and self.state is State.RUNS:
             self._is_scheduled = True
             loop = self.loop
-            loop.at(max(loop.now_us, self.busy_until_us), self._round)
+            loop.at(self.busy_until_us if self.busy_until_us > loop.now_us else loop.now_us, self._round)
 
     def _round(self) -> None:
         loop, ready = self.loop, self._ready
@@ -192,9 +193,13 @@ class Process:
             if self.state is not State.RUNS:
                 break
         loop.after_round(self)
-        self.busy_until_us = max(self.busy_until_us, loop.now_us + int(loop.random.uniform(*self.round_us)))
+        least_us, most_us = self.round_us
+        end_us = loop.now_us + int(least_us + (most_us - least_us) * loop.random.random())
+        if end_us > self.busy_until_us:
+            self.busy_until_us = end_us
         self._is_scheduled = False
-        self._schedule()
+        if ready:
+            self._schedule()
 
 
 class WorldLoop(asyncio.AbstractEventLoop):
@@ -241,13 +246,18 @@ class WorldLoop(asyncio.AbstractEventLoop):
 
     def note(self, what: str) -> None:
         """Adds an event and the current time to `digest`."""
-        self.digest = zlib.crc32(b"%d %s" % (self.now_us, what.encode()), self.digest)
+        self.digest = zlib.crc32(f"{self.now_us} {what}".encode(), self.digest)
 
     def new_process(self, name: str, clock: ComputerClock | None = None) -> Process:
         return Process(self, name, clock or ComputerClock())
 
     def run_for(self, duration_us: int) -> None:
-        self.run_while(lambda: True, duration_us)
+        queue, until_us = self._queue, self.now_us + duration_us
+        if queue and queue[0][0] > until_us and events._get_running_loop() is None:
+            # Most steps of a test that polls have no event.
+            self.now_us = self.until_us = until_us
+        else:
+            self.run_while(lambda: True, duration_us)
 
     def run_while(self, condition: Callable[[], bool], limit_us: int | None = None) -> bool:
         """Runs one event after another while `condition()` is true. Returns False if `limit_us` passes first."""
@@ -320,7 +330,10 @@ class WorldLoop(asyncio.AbstractEventLoop):
             # The clock was adjusted after this event was queued, and `reschedule_timers` has queued a new event.
             return
         timer.has_fired = True
-        timer.process.when_running(lambda: timer.process.add(timer))
+        if timer.process.state is State.RUNS:
+            timer.process.add(timer)
+        else:
+            timer.process.when_running(partial(timer.process.add, timer))
 
     def _process_of(self, context: Context) -> Process:
         return context.get(_process, None) or self.environment

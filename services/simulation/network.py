@@ -20,6 +20,7 @@ resets its old connections.
 import asyncio
 import errno
 import socket
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from random import Random
@@ -82,6 +83,8 @@ class Host:
         self.is_up = True
         self.listening: dict[int, Listening] = {}
         self.sockets: dict[Socket, None] = {}
+        #: The links from this host, by receiver.
+        self.links: defaultdict[Host, Link] = defaultdict(Link)
         #: Limit of open sockets per process.
         self.descriptors_max = DESCRIPTORS_MAX
         #: The duration of this host's name lookups, and whether they then fail.
@@ -137,7 +140,6 @@ class Network:
         self._nobody = Host(self, "nobody", "")
         self._nobody.is_up = False
         self._host_of: dict[Process, Host] = {}
-        self._links: dict[tuple[Host, Host], Link] = {}
         #: Counts an injected fault, such as packet loss. Called with the name of the fault whenever it happens.
         self.count: Callable[[str], None] = lambda name: None
 
@@ -202,11 +204,7 @@ class Network:
     # Links
 
     def link(self, sender: Host, to: Host) -> Link:
-        key = sender, to
-        link = self._links.get(key)
-        if link is None:
-            link = self._links[key] = Link()
-        return link
+        return sender.links[to]
 
     def links(self) -> list[Link]:
         """Returns the links between all pairs of hosts."""
@@ -252,12 +250,12 @@ class Network:
 
     def carries(self, sender: Host, to: Host, size: int = 0) -> bool:
         """Returns True if a segment of `size` bytes would arrive now."""
-        link = self.link(sender, to)
+        link = sender.links[to]
         return sender.is_up and to.is_up and not link.is_cut and not 0 < link.packet_bytes_max < size
 
     def delay_us(self, sender: Host, to: Host, size: int = 0) -> int:
         """Returns the delay of the next segment, including retransmissions."""
-        link, random = self.link(sender, to), self.random
+        link, random = sender.links[to], self.random
         if sender is to:
             return random.randint(10, 60)
         delay_us = random.randint(*link.delay_us)
@@ -274,7 +272,7 @@ class Network:
 
     def splits(self, sender: Host, to: Host) -> bool:
         """Decides at random whether the next segment is split in two."""
-        link = self.link(sender, to)
+        link = sender.links[to]
         # TCP fills its packets, so the start of a large write must not slip through a black hole.
         permille = 0 if link.packet_bytes_max else link.split_permille
         if not permille or self.random.random() * 1000 >= permille:

@@ -77,7 +77,7 @@ class Socket:
         self.is_open = True
         #: The asyncio transport, which is told of data, free buffer space and errors. None until `accept`.
         self.owner: Any = None
-        self._unread: deque[bytes] = deque()
+        self._unread: list[bytes] = []
         self.unread_bytes = 0
         #: True if the peer has finished sending (FIN).
         self.at_end = False
@@ -128,19 +128,16 @@ class Socket:
 
     def read(self, size_max: int) -> bytes:
         """Returns at most `size_max` received bytes. This frees buffer space, so the peer may send more."""
-        parts, size = [], 0
-        while self._unread and size < size_max:
-            part = self._unread.popleft()
-            if size + len(part) > size_max:
-                self._unread.appendleft(part[size_max - size :])
-                part = part[: size_max - size]
-            parts.append(part)
-            size += len(part)
-        self.unread_bytes -= size
+        data = b"".join(self._unread)
+        self._unread.clear()
+        if len(data) > size_max:
+            self._unread.append(data[size_max:])
+            data = data[:size_max]
+        self.unread_bytes -= len(data)
         peer = self.peer
         if peer is not None and peer.unsent_bytes and self._network.carries(self.host, peer.host):
             self._loop.after(self._network.delay_us(self.host, peer.host), peer._pump)
-        return b"".join(parts)
+        return data
 
     def close(self, *, reset: bool) -> None:
         """Closes the socket. The queued data is still sent, unless `reset` or SO_LINGER aborts the connection."""
@@ -328,7 +325,10 @@ class Socket:
 
     def _notify(self) -> None:
         owner, process = self.owner, self.process
-        if owner is not None:
+        if owner is None:
+            if not self.is_open:
+                self._forget_once_sent()
+        elif process.state is State.RUNS:
+            owner.on_kernel()
+        else:
             process.when_running(owner.on_kernel)
-        elif not self.is_open:
-            self._forget_once_sent()

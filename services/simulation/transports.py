@@ -236,7 +236,8 @@ class Transport(asyncio.Transport):
         kernel = self.kernel
         if self._lost:
             return
-        self._drain()
+        if self._buffer or self._closing or self._ending:
+            self._drain()
         if kernel.unread_bytes and not self._is_paused and not self._closing:
             self._protocol.data_received(kernel.read(READ_BYTES_MAX))
             if kernel.unread_bytes:
@@ -286,8 +287,8 @@ class Transport(asyncio.Transport):
         if self.kernel.on_written is not None and not self.kernel.is_peer_closed:
             self.kernel.on_written(data)
         if not self._buffer and self.kernel.error is None:
-            size = min(len(data), max(0, self.kernel.free_bytes))
-            if size:
+            size = self.kernel.free_bytes
+            if size > 0:
                 self.kernel.send(data[:size])
                 data = data[size:]
         if data:
