@@ -48,6 +48,7 @@ class Client:
         self._streams: dict[str, StreamWire] = {}
         self._redis: dict[str, RedisClient] = {}
         self._tasks: list[asyncio.Task] = []
+        self._session: aiohttp.ClientSession | None = None
 
     def name(self, size: int = 0) -> str:
         """Returns a new text of at least this length."""
@@ -77,9 +78,9 @@ class Client:
                 status, told = answer.status, answer.json()
             else:
                 fields = {"json": body, "headers": headers} if is_write else {"params": body}
-                async with aiohttp.request(
-                    route.method, self.world.url(self.node) + route.path, **fields
-                ) as response:
+                self._session = self._session or aiohttp.ClientSession()
+                url = self.world.url(self.node) + route.path
+                async with self._session.request(route.method, url, **fields) as response:
                     status, told = response.status, await response.json()
         except ConnectionClosed, aiohttp.ClientConnectionError:
             status, told = 0, {"ok": False, "reason": "disconnected"}
@@ -121,7 +122,9 @@ class Client:
         for each in await asyncio.gather(*self._tasks, return_exceptions=True):
             if isinstance(each, Exception):
                 raise each
-        self._tasks, self._streams, self._redis = [], {}, {}
+        if self._session:
+            await self._session.close()
+        self._tasks, self._streams, self._redis, self._session = [], {}, {}, None
 
     async def losses(self) -> list[str]:
         """Describes everything that was acknowledged and is now missing or changed."""

@@ -17,6 +17,8 @@ from tests.simulation.limits.pressures import (
 )
 from tests.simulation.limits.storing import QUEUES, fail, receive, schedule, send
 
+BODY_TIMEOUT_S = 2
+
 
 async def _create_queue(client: Client, protocol: str) -> None:
     queue = client.name()
@@ -97,7 +99,7 @@ async def _read_nothing(client: Client, protocol: str) -> None:
     stream.transport.pause_reading()
     for _ in range(12):
         stream.ask("queue.deq", {"queue": "first"}, {"idempotency_key": client.name()})
-    await asyncio.sleep(45)
+    await asyncio.sleep(2.25 * BODY_TIMEOUT_S)
     stream.transport.resume_reading()
     await asyncio.sleep(0.1)
     client.errors[STREAM] += ["disconnected"] * stream.is_over
@@ -170,13 +172,13 @@ ROWS = [
     ),
     fixed("queue", "lists_bytes_max", f"{_Q}.LISTS_BYTES_MAX", 3_000, _receive_from_list, API, ""),
     fixed("queue", "consumers_max", f"{_Q}.CONSUMERS_MAX", 2, _send_and_receive, API, ""),
-    fixed(
+    Pressure(
         "queue",
         "unread responses",
-        "protocols.http.stream.outbox.UNREAD_BYTES_MAX",
-        512 * KIB,
         _read_nothing,
         (STREAM,),
         "disconnected",
+        constants={"protocols.http.stream.outbox.UNREAD_BYTES_MAX": 512 * KIB},
+        settings={"MUFAKAT_BODY_TIMEOUT_MS": str(1000 * BODY_TIMEOUT_S)},
     ),
 ]

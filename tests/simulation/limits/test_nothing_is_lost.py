@@ -15,6 +15,7 @@ from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS
 from mufakat_server.services.simulation.skipping import Skipping
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import WITH_REDIS
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 from tests.simulation.limits import cache, locks, queues
 from tests.simulation.limits.client import HTTP, Client
 from tests.simulation.limits.pressures import MIB
@@ -26,6 +27,7 @@ PRESSURES = {f"{each.group} {each.limit}": each for each in (*locks.ROWS, *queue
 UNREACHABLE = ("cache commit_senders_max",)
 #: Each protocol takes at least this many steps towards the limit, and must have reached it after at most this many.
 STEPS_MIN, STEPS_MAX = 3, 60
+SETTINGS = WITH_REDIS | FEW_HEARTBEATS
 
 
 class Noticing(int):
@@ -109,7 +111,7 @@ def problems(name, seed, **earlier_rules):
     versions = {f"base.replicated.versions.{each}": version for each, version in earlier_rules.items()}
     with (
         replaced(constants | versions),
-        mufakat_world(seed, groups=(pressure.group,), settings=WITH_REDIS | pressure.settings) as world,
+        mufakat_world(seed, groups=(pressure.group,), settings=SETTINGS | pressure.settings) as world,
     ):
         world.until(
             lambda: world.leader(pressure.group).context.nodes[pressure.group].machine.version == KNOWN, 10, ""
@@ -139,6 +141,7 @@ def problems(name, seed, **earlier_rules):
         world.sleep(pressure.later_s)
         client.node = node.name
         lost = run(client.losses())
+        run(client.disconnect())
         assert world.failures == []
         return lost + missed
 
@@ -156,7 +159,10 @@ def test_cluster_at_a_limit_keeps_all_that_it_has_acknowledged(limit, seed):
         ("queue dead_bytes_max", ("DEAD_KEPT_SINCE",), "message"),
     ],
 )
-def test_the_defaults_of_log_version_18_lose_data(limit, rules, lost):
+def test_the_defaults_of_log_version_18_lose_data(limit, rules, lost, monkeypatch):
+    # These rules drop data and never refuse it, so each protocol takes all steps.
+    monkeypatch.setitem(globals(), "STEPS_MAX", 10)
+
     assert any(each.startswith(lost) for each in problems(limit, 0, **dict.fromkeys(rules, KNOWN + 1)))
 
 
