@@ -110,7 +110,7 @@ def fall_behind_a_snapshot(world, node):
 
 def snapshots_received(world, node):
     context = world.nodes[node].context
-    return context and any(each.status().snapshots_received for each in context.nodes.values())
+    return context and any(each.snapshotter.installed for each in context.nodes.values())
 
 
 # Clients are served

@@ -4,17 +4,22 @@ from copy import deepcopy
 
 import pytest
 
+from mufakat_server.raft.admission.answers import RETURNED_MS_MAX
 from mufakat_server.raft.core import founding
 from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.simulation.world import mufakat_world
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 from tests.simulation.fixtures.http_requests import acquire, ask
 
 pytestmark = pytest.mark.long
 
+#: Longer than every timer of the admission, together with an election.
+WAIT_S = RETURNED_MS_MAX / 1000 + 2
+
 
 def lock_world(seed=1, nodes=3, **settings):
     settings = {f"MUFAKAT_{name.upper()}": value for name, value in settings.items()}
-    return mufakat_world(seed=seed, nodes=nodes, groups=("lock",), settings=settings)
+    return mufakat_world(seed=seed, nodes=nodes, groups=("lock",), settings=FEW_HEARTBEATS | settings)
 
 
 def replica(world, name):
@@ -50,13 +55,13 @@ def test_two_lost_disks_while_the_survivor_is_unreachable(bootstrap, founds):
         world.isolate("n3")
 
         wipe(world, "n1", "n2")
-        world.sleep(30)
+        world.sleep(WAIT_S)
 
         assert [replica(world, name).condition.admitted for name in ("n1", "n2")] == [founds, founds]
         if not founds:
             assert "n3" in replica(world, "n1").condition.admission_problem
             world.mend()
-            world.sleep(30)
+            world.sleep(WAIT_S)
             assert "no leader that could admit it" in replica(world, "n1").condition.admission_problem
 
 
@@ -66,7 +71,7 @@ def test_by_default_two_lost_disks_grant_no_lock_that_a_stopped_node_holds():
         world.nodes["n3"].kill()
 
         wipe(world, "n1", "n2")
-        world.sleep(30)
+        world.sleep(WAIT_S)
 
         assert world.leader("lock") is None
         assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
@@ -147,7 +152,7 @@ def test_wiped_member_stays_rejected_without_the_setting():
         world.nodes["n2"].variables["MUFAKAT_JOIN_AS"] = world.address("n2")
 
         wipe(world, "n2")
-        world.sleep(10)
+        world.sleep(WAIT_S)
 
         assert "mufakat member remove n2" in replica(world, "n2").condition.admission_problem
 
@@ -159,7 +164,7 @@ def test_replacement_waits_until_all_other_voters_respond():
         world.sleep(3)
 
         wipe(world, "n2")
-        world.sleep(10)
+        world.sleep(WAIT_S)
 
         assert replica(world, "n2").condition.admission_problem.endswith(
             "replaced automatically when n5 responds again"
@@ -181,7 +186,7 @@ def test_second_node_with_a_members_id_does_not_replace_it(is_running):
             world.nodes["n3"].kill()
 
         twin.start()
-        world.sleep(10)
+        world.sleep(WAIT_S)
 
         assert replica(world, "n1").core.configuration == before
 
@@ -220,7 +225,7 @@ def test_admitted_nodes_without_entries_do_not_elect_each_other(restarts, monkey
                 world.nodes[name].kill()
         for name in ("n1", "n2") if restarts else ():
             world.nodes[name].start()
-        world.sleep(20)
+        world.sleep(10)
 
         assert world.leader("lock") is None
         world.heal()
@@ -284,7 +289,7 @@ def test_added_member_with_data_prevents_a_new_group(node_count):
         add_fourth_member(world, node_count)
 
         wipe(world, "n1", "n2", "n3")
-        world.sleep(10)
+        world.sleep(WAIT_S)
 
         assert "no leader that could admit it" in replica(world, "n1").condition.admission_problem
 
@@ -296,7 +301,7 @@ def test_silent_added_member_prevents_a_new_group_until_it_is_empty(node_count):
         world.nodes["n4"].kill()
 
         wipe(world, "n1", "n2", "n3")
-        world.sleep(10)
+        world.sleep(WAIT_S)
 
         for name in ("n1", "n2", "n3"):
             assert not replica(world, name).condition.admitted
@@ -317,7 +322,7 @@ def test_count_never_excuses_an_initial_member():
         world.nodes["n3"].kill()
 
         wipe(world, "n1", "n2")
-        world.sleep(10)
+        world.sleep(WAIT_S)
 
         assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
 

@@ -12,6 +12,7 @@ from mufakat_server.services.protocols.redis.client_state import waiters as redi
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import WITH_REDIS, call, leader_first, post, redis, sqs
 from tests.services.protocols.redis.tools import RedisClient
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 from tests.simulation.harness.plan import REDIS_PORT
 
 pytestmark = pytest.mark.long
@@ -25,7 +26,7 @@ def small_rooms(monkeypatch):
 
 @contextmanager
 def cluster(*groups):
-    with mufakat_world(seed=5, groups=groups, settings=WITH_REDIS) as world:
+    with mufakat_world(seed=5, groups=groups, settings=WITH_REDIS | FEW_HEARTBEATS) as world:
         world.until_all_serve()
         world.sleep(3)
         yield world
@@ -330,9 +331,12 @@ def test_redis_channels_stop_growing_after_their_reserve_but_workers_can_block(f
 
         async def subscribe():
             client = RedisClient(*await asyncio.open_connection(world.nodes["n1"].host.address, REDIS_PORT))
-            replies = []
-            for number in range(1_500):
-                replies.append(await client("SUBSCRIBE", f"{number:0250}"))
+            names = [f"{number:0250}" for number in range(1_500)]
+            replies = [await client("SUBSCRIBE", *names[:1_000]), *[await client.heard() for _ in range(999)]]
+            for name in names[1_000:]:
+                replies.append(await client("SUBSCRIBE", name))
+                if "OOM" in str(replies[-1]):
+                    break
             commands = ("PSUBSCRIBE", "x" * 250), ("SUBSCRIBE", "0" * 250), ("BLPOP", "x" * 250, "1")
             others = [await redis(world, "n1", *each) for each in commands]
             size = footprint(world, "cache").other_bytes

@@ -9,6 +9,7 @@ import pytest
 from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 from tests.simulation.fixtures.redis_world import SETTINGS, connect
 from tests.simulation.fixtures.scraping import scrape, told
 
@@ -19,7 +20,7 @@ QUEUE = {"QueueUrl": "http://n1/000000000000/jobs"}
 
 @pytest.fixture
 def world():
-    with mufakat_world(seed=5, settings=SETTINGS) as world:
+    with mufakat_world(seed=5, groups=("queue", "cache"), settings=SETTINGS | FEW_HEARTBEATS) as world:
         world.sleep(2 * INTERVAL_SECONDS)
         yield world
         assert world.failures == []
@@ -33,7 +34,7 @@ def counted(world, prefix, metric="mufakat_requests_total"):
 
 
 def history(world, column):
-    world.sleep(2 * INTERVAL_SECONDS)
+    world.sleep(INTERVAL_SECONDS + 1)
     return [value for value in world.nodes["n1"].context.history.columns(100)[column] if value]
 
 

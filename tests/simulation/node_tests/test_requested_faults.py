@@ -9,6 +9,7 @@ import pytest
 
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, mufakat_world
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 from tests.simulation.harness.faults import Faults
 from tests.simulation.harness.forked import forked
 from tests.simulation.harness.run import run_seed
@@ -19,7 +20,8 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def world():
-    with mufakat_world(seed=3, groups=("lock",), settings={"MUFAKAT_ALLOW_PARTITIONS": "true"}) as world:
+    settings = FEW_HEARTBEATS | {"MUFAKAT_ALLOW_PARTITIONS": "true"}
+    with mufakat_world(seed=3, groups=("lock",), settings=settings) as world:
         world.until_all_serve()
         world.sleep(3)
         yield world

@@ -9,6 +9,7 @@ from mufakat_server.services.base.node.space import guard
 from mufakat_server.services.simulation.disk import Volume
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import WITH_REDIS, call, leader_first, post, redis
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 
 pytestmark = pytest.mark.long
 MIB = 1 << 20
@@ -21,7 +22,7 @@ def small_rooms(monkeypatch):
 
 @contextmanager
 def cluster(*groups):
-    with mufakat_world(seed=5, groups=groups, settings=WITH_REDIS) as world:
+    with mufakat_world(seed=5, groups=groups, settings=WITH_REDIS | FEW_HEARTBEATS) as world:
         world.until_all_serve()
         world.sleep(3)
         yield world

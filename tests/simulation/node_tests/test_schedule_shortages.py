@@ -4,8 +4,10 @@ import pytest
 
 from mufakat_server.services.base.node.space import guard
 from mufakat_server.services.queue.local.sending import shortage
+from mufakat_server.services.queue.schedules import runner
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import call, leader_first
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 
 pytestmark = pytest.mark.long
 MIB = 1 << 20
@@ -15,7 +17,8 @@ POLICIES = ("none", "last", "all")
 @pytest.fixture
 def world(monkeypatch):
     monkeypatch.setattr(guard, "ROOM_BYTES_MIN", 20_000)
-    with mufakat_world(seed=5, groups=("queue",)) as world:
+    monkeypatch.setattr(runner, "MISSED_AFTER_MS", 14_000)
+    with mufakat_world(seed=5, groups=("queue",), settings=FEW_HEARTBEATS) as world:
         world.until_all_serve()
         world.sleep(3)
         yield world
@@ -43,13 +46,13 @@ def take_runs(world):
 @pytest.mark.parametrize("begin_shortage", [short_disk, scarce_memory])
 @pytest.mark.parametrize(
     ("seconds", "expected"),
-    [(130, [1, 1, 1]), (270, [0, 1, 2]), (320, [1, 1, 3])],
+    [(32, [1, 1, 1]), (76, [0, 1, 2]), (92, [1, 1, 3])],
     ids=["one run is slightly late", "two runs are missed", "two runs are missed and one is slightly late"],
 )
 def test_runs_during_a_shortage_follow_their_policy(world, begin_shortage, seconds, expected):
-    """The runs are due after 100, 200 and 300 s. The shortage ends after `seconds`."""
+    """The runs are due after 30, 60 and 90 s. The shortage ends after `seconds`."""
     for policy in POLICIES:
-        call(world, "/queue/schedule", name=policy, queue=policy, every=100, payload=1, missed=policy)
+        call(world, "/queue/schedule", name=policy, queue=policy, every=30, payload=1, missed=policy)
     end_us = world.loop.now_us + seconds * 1_000_000
     end_shortage = begin_shortage(world)
     world.sleep((end_us - world.loop.now_us) / 1_000_000)
@@ -61,5 +64,5 @@ def test_runs_during_a_shortage_follow_their_policy(world, begin_shortage, secon
     world.sleep(12)
 
     assert expected == take_runs(world)
-    world.sleep(100)
+    world.sleep(30)
     assert take_runs(world) == [1, 1, 1]

@@ -6,13 +6,14 @@ from mufakat_server.services.base.node.space.disk import MARGIN_BYTES
 from mufakat_server.services.base.node.space.reports import GroupReports
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import call, leader_first, post, sqs
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 
 pytestmark = pytest.mark.long
 
 
 @pytest.fixture
 def world():
-    with mufakat_world(seed=5, groups=("queue",)) as world:
+    with mufakat_world(seed=5, groups=("queue",), settings=FEW_HEARTBEATS) as world:
         world.until_all_serve()
         world.sleep(3)
         yield world

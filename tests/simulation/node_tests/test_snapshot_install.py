@@ -11,12 +11,13 @@ from mufakat_server.raft.snapshots import snapshotter
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 from tests.simulation.fixtures.redis_world import connect
 from tests.simulation.harness.plan import REDIS_PORT
 
 pytestmark = pytest.mark.long
 
-SETTINGS = {
+SETTINGS = FEW_HEARTBEATS | {
     "MUFAKAT_REDIS_PORT": str(REDIS_PORT),
     "MUFAKAT_SNAPSHOT_ENTRIES": "20",
     "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0",
@@ -38,14 +39,16 @@ async def ask(world, node, method, path, body=None):
         return got.status, await got.text()
 
 
-async def write(world, node, name):
-    for path, body in (
-        ("/cache/put", {"key": name, "val": "precious"}),
-        ("/lock/acquire", {"key": name, "owner": "precious", "ttl": 600}),
-        ("/queue/enq", {"queue": name, "value": "precious"}),
-    ):
-        status, text = await ask(world, node, "POST", path, body)
-        assert status == 200, text
+async def write(world, node, *names):
+    async with aiohttp.ClientSession(world.url(node)) as session:
+        for name in names:
+            for path, body in (
+                ("/cache/put", {"key": name, "val": "precious"}),
+                ("/lock/acquire", {"key": name, "owner": "precious", "ttl": 600}),
+                ("/queue/enq", {"queue": name, "value": "precious"}),
+            ):
+                async with session.post(path, json=body) as response:
+                    assert response.status == 200, await response.text()
 
 
 class Gap:
@@ -71,8 +74,7 @@ class Gap:
         if while_cut:
             world.run(while_cut)
         world.sleep(5)
-        for number in range(45):
-            world.run(write(world, "n1", f"other{number}"))
+        world.run(write(world, "n1", *(f"other{number}" for number in range(45))))
         world.mend()
         world.until(lambda: len(self.freed) == 3, 30, "the old states are freed")
 
@@ -84,8 +86,6 @@ class Gap:
 @pytest.fixture
 def gap(monkeypatch):
     with mufakat_world(seed=5, settings=SETTINGS) as world:
-        world.until_all_serve()
-        world.sleep(3)
         world.run(write(world, "n3", "kept"))
         world.run(ask(world, "n3", "POST", "/admin/limits", {"group": "queue", "limits": {"bytes_max": 123456789}}))
         yield Gap(world, monkeypatch)

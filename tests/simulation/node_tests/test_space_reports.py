@@ -11,6 +11,7 @@ from mufakat_server.services.base.replicated.room import AMPLE, SetRoom
 from mufakat_server.services.simulation.disk import Volume
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import leader_first, post
+from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 
 pytestmark = pytest.mark.long
 MIB = 1 << 20
@@ -18,8 +19,7 @@ MIB = 1 << 20
 
 @contextmanager
 def cluster(groups, nodes=3):
-    settings = {"MUFAKAT_HEARTBEAT_MS": "100"}
-    with mufakat_world(seed=5, nodes=nodes, groups=tuple(groups.split(",")), settings=settings) as world:
+    with mufakat_world(seed=5, nodes=nodes, groups=tuple(groups.split(",")), settings=FEW_HEARTBEATS) as world:
         world.until_all_serve()
         world.sleep(3)
         yield world
