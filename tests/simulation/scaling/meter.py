@@ -4,6 +4,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from types import BuiltinFunctionType, CodeType, MethodDescriptorType
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -23,7 +24,7 @@ SAMPLES = 9
 PAUSE_SECONDS = 0.0637
 #: The nodes finish the work of an operation within this time after its response.
 REST_SECONDS = 0.008
-#: The nodes finish the work of their start, and of a new size, within this time.
+#: The nodes finish the work of their start and of a new size within this time.
 SETTLE_SECONDS = 4
 #: After this time without requests, a connection's request rate is 0.
 QUIET_SECONDS = 10
@@ -78,33 +79,49 @@ class Meter:
         self._world = world
         self._log = world.leader(group).context.nodes[group].core.log
         self._calls = self._messages = 0
-        #: Module name -> whether its calls count.
-        self._is_counted: dict[str, bool] = {}
+        #: The functions whose calls count, by id. Hashing a code object is slow.
+        self._counted: dict[int, CodeType] = {}
 
     def cost_of(self, work: Callable[[], object]) -> Cost:
+        """Call it within `counting`."""
         self._calls = self._messages = 0
         index = self._log.last_index
-        with self._counting():
-            work()
+        work()
         return Cost(self._calls, self._log.data_bytes(index, self._log.last_index), self._messages)
 
     @contextmanager
-    def _counting(self) -> Iterator[None]:
-        loop, nodes, write = self._world.loop, self._world.nodes, Transport.write.__code__
+    def counting(self) -> Iterator[None]:
+        """Unlike `sys.setprofile`, `sys.monitoring` can leave the other functions at their full speed."""
+        loop, nodes, counted, write = self._world.loop, self._world.nodes, self._counted, Transport.write.__code__
+        monitoring, events, tool = sys.monitoring, sys.monitoring.events, sys.monitoring.PROFILER_ID
 
-        def on_event(frame, event, _) -> None:
-            if event in ("call", "c_call") and loop.process.name in nodes:
-                module = frame.f_globals.get("__name__", "")
-                if module not in self._is_counted:
-                    self._is_counted[module] = _is_counted(module)
-                self._calls += self._is_counted[module]
-                self._messages += event == "call" and frame.f_code is write
+        def on_start(code: CodeType, _: int) -> object:
+            if code is write:
+                self._messages += loop.process.name in nodes
+            elif id(code) in counted or _is_counted(sys._getframe(1).f_globals.get("__name__", "")):
+                counted[id(code)] = code
+                self._calls += loop.process.name in nodes
+            else:
+                return monitoring.DISABLE
+            return None
 
-        sys.setprofile(on_event)
+        def on_call(code: CodeType, _: int, called: object, __: object) -> object:
+            if id(code) not in counted:
+                return monitoring.DISABLE
+            if type(called) in (BuiltinFunctionType, MethodDescriptorType):
+                self._calls += loop.process.name in nodes
+            return None
+
+        callbacks = {events.PY_START: on_start, events.PY_RESUME: on_start, events.CALL: on_call}
+        monitoring.use_tool_id(tool, "meter")
         try:
+            for event, callback in callbacks.items():
+                monitoring.register_callback(tool, event, callback)
+            monitoring.set_events(tool, sum(callbacks))
             yield
         finally:
-            sys.setprofile(None)
+            monitoring.set_events(tool, 0)
+            monitoring.free_tool_id(tool)
 
 
 def _is_counted(module: str) -> bool:
@@ -128,7 +145,6 @@ def _costs(dimension: Dimension, size: int) -> tuple[Cost, Cost]:
         patch.object(expiry, "ROOM_IDLE_MS", 0),
         mufakat_world(seed=1, groups=(dimension.group,), settings=settings) as world,
     ):
-        world.sleep(SETTLE_SECONDS)
         clients, meter = Clients(world, dimension.group), Meter(world, dimension.group)
         clients.run(*(dimension.add(clients, number) for number in range(size)))
         world.sleep(SETTLE_SECONDS)
@@ -138,11 +154,14 @@ def _costs(dimension: Dimension, size: int) -> tuple[Cost, Cost]:
             world.sleep(REST_SECONDS)
 
         samples = []
-        for _ in range(SAMPLES):
-            world.sleep(PAUSE_SECONDS)
-            samples.append(meter.cost_of(operate))
-        world.sleep(QUIET_SECONDS)
-        idle = meter.cost_of(lambda: world.sleep(dimension.idle_seconds))
+        with meter.counting():
+            for _ in range(SAMPLES):
+                world.sleep(PAUSE_SECONDS)
+                samples.append(meter.cost_of(operate))
+        # The connections of the items have been quiet since they were added.
+        world.sleep(QUIET_SECONDS - SETTLE_SECONDS)
+        with meter.counting():
+            idle = meter.cost_of(lambda: world.sleep(dimension.idle_seconds))
         clients.check()
         assert world.failures == []
     per_minute = Cost(*(each * 60 / dimension.idle_seconds for each in idle))
