@@ -75,8 +75,8 @@ def _numbers(text: str) -> frozenset[int]:
     return frozenset(map(int, filter(None, text.split(","))))
 
 
-def main() -> int:
-    arguments = parse_arguments(sys.argv[1:])
+def main(words: list[str]) -> int:
+    arguments = parse_arguments(words)
     if arguments.selftest:
         return _selftest(arguments)
     first = 1 if arguments.seed is None else arguments.seed
@@ -160,4 +160,4 @@ if __name__ == "__main__":
         # The iteration order of string sets depends on the hash seed. Fix the seed to make runs reproducible.
         command = [sys.executable, "-m", "tests.simulation", *sys.argv[1:]]
         os.execve(sys.executable, command, {**os.environ, "PYTHONHASHSEED": "0"})
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

@@ -30,6 +30,16 @@ for name in ("monotonic", "perf_counter", "thread_time"):
     setattr(time, name, lambda real=getattr(time, name): real() * 300)
 runpy.run_module("tests.simulation", run_name="__main__")
 """
+#: Runs several command lines, because the imports take as long as a seed. The seeds run in forked processes.
+IN_TURN = """
+import gc, sys
+gc.disable()
+from tests.simulation.__main__ import main
+gc.freeze()
+gc.enable()
+sys.exit(max(main(line.split()) for line in " ".join(sys.argv[1:]).split(";")))
+"""
+CORE_TRACE = "from tests.simulation.core.run import run_seed; run_seed(7, trace=print)"
 
 
 def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = AS_USUAL) -> str:
@@ -45,29 +55,27 @@ def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = AS
     return ended.stdout
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        "--core --seeds 5",
-        "--seeds 1",
-        "--transactions --seeds 1",
-        "--mixed --seeds 1",
-        pytest.param("--core --seed 6 --seeds 15", marks=long),
-        pytest.param("--payloads --seeds 1", marks=long),
-        pytest.param("--space --seeds 2", marks=long),
-        pytest.param("--health --seeds 2", marks=long),
-    ],
-)
-def test_seeds_pass_all_checks(arguments):
+def check_seeds(*lines: str) -> str:
     """`make test-nightly` runs further seeds without pytest, whose time limit they could exceed."""
-    assert " 0 failed" in simulate(arguments)
+    output = simulate(";".join(lines), program=("-c", IN_TURN))
+    assert output.count(" 0 failed") == len(lines)
+    return output
+
+
+def test_seeds_of_the_core_and_the_services_pass_all_checks():
+    check_seeds("--core --seeds 5", "--seeds 1", "--transactions --seeds 1", "--mixed --seeds 1")
 
 
 @long
-def test_a_seed_with_the_faults_of_real_networks_passes_all_checks():
+def test_seeds_with_small_disks_and_sick_nodes_pass_all_checks():
+    check_seeds("--space --seeds 2", "--health --seeds 2")
+
+
+@long
+def test_further_seeds_and_one_with_the_faults_of_real_networks_pass_all_checks():
     seed = next(plan.seed for plan in map(Plan, range(1, 100)) if plan.has_real_network)
 
-    output = simulate(f"--seeds 1 --seed {seed} --coverage")
+    output = check_seeds("--core --seed 6 --seeds 15", "--payloads --seeds 1", f"--seeds 1 --seed {seed} --coverage")
 
     assert sum(map(int, re.findall(r"(\d+)  lasting: \w+ with ", output))) == FAULT_COUNT
 
@@ -112,9 +120,10 @@ def test_seed_with_the_library_is_deterministic():
 
 @long
 def test_core_seed_does_not_depend_on_the_python_hash_seed():
-    first, again = (simulate("--core --trace --seed 7", hash_seed) for hash_seed in ("1", "4242"))
+    first = simulate("--core --trace --seed 7", "1")
+    again = simulate("", "4242", ("-c", CORE_TRACE))
     assert len(first) > 10_000
-    assert first == again
+    assert first.partition("seed 7: clean")[0] == again
 
 
 @pytest.mark.parametrize(
