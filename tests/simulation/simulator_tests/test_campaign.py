@@ -63,7 +63,8 @@ def check_seeds(*lines: str) -> str:
 
 
 def test_seeds_of_the_core_and_the_services_pass_all_checks():
-    check_seeds("--core --seeds 5", "--seeds 1", "--transactions --seeds 1", "--mixed --seeds 1")
+    """Seed 145 has all services and all kinds of clients, with a short phase of faults."""
+    check_seeds("--core --seeds 5", "--seeds 1 --seed 145", "--transactions --seeds 1", "--mixed --seeds 1")
 
 
 @long
@@ -73,11 +74,11 @@ def test_seeds_with_small_disks_and_sick_nodes_pass_all_checks():
 
 @long
 def test_further_seeds_and_one_with_the_faults_of_real_networks_pass_all_checks():
-    seed = next(plan.seed for plan in map(Plan, range(1, 100)) if plan.has_real_network)
-
-    output = check_seeds("--core --seed 6 --seeds 15", "--payloads --seeds 1", f"--seeds 1 --seed {seed} --coverage")
+    """Seed 7 also loses a majority of its disks."""
+    output = check_seeds("--core --seed 6 --seeds 15", "--payloads --seeds 1", "--seeds 1 --seed 7 --coverage")
 
     assert sum(map(int, re.findall(r"(\d+)  lasting: \w+ with ", output))) == FAULT_COUNT
+    assert re.search(r"[1-9]  lost majority: survivors", output)
 
 
 @long
