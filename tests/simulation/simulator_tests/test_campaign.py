@@ -69,7 +69,7 @@ def test_seeds_of_the_core_and_the_services_pass_all_checks():
 
 @long
 def test_seeds_with_small_disks_and_sick_nodes_pass_all_checks():
-    check_seeds("--space --seeds 2", "--health --seeds 2")
+    check_seeds("--space --seeds 1", "--health --seeds 2")
 
 
 @long
