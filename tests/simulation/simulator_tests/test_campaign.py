@@ -39,7 +39,6 @@ gc.freeze()
 gc.enable()
 sys.exit(max(main(line.split()) for line in " ".join(sys.argv[1:]).split(";")))
 """
-CORE_TRACE = "from tests.simulation.core.run import run_seed; run_seed(7, trace=print)"
 
 
 def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = AS_USUAL) -> str:
@@ -121,10 +120,9 @@ def test_seed_with_the_library_is_deterministic():
 
 @long
 def test_core_seed_does_not_depend_on_the_python_hash_seed():
-    first = simulate("--core --trace --seed 7", "1")
-    again = simulate("", "4242", ("-c", CORE_TRACE))
+    first, again = (simulate("--core --trace --seed 7", hash_seed) for hash_seed in ("1", "4242"))
     assert len(first) > 10_000
-    assert first.partition("seed 7: clean")[0] == again
+    assert first == again
 
 
 @pytest.mark.parametrize(
