@@ -116,7 +116,7 @@ PARTS: dict[str, Part] = {
     "seeds": Part(
         [
             module("tests.simulation --core --seed 21 --seeds 980"),
-            module("tests.simulation --seed 2 --seeds 199"),
+            module("tests.simulation --seeds 200"),
             module("tests.simulation --payloads --seed 2 --seeds 199"),
             module("tests.services.protocols.redis.lua_fuzz --seed 500 --scripts 20000"),
         ],
@@ -131,7 +131,7 @@ PARTS: dict[str, Part] = {
         f"services/cache services/protocols/redis {SIMULATOR}",
     ),
     "space-seeds": Part(
-        [module("tests.simulation --space --seed 3 --seeds 240")],
+        [module("tests.simulation --space --seed 2 --seeds 241")],
         "raft/storage raft/snapshots raft/payloads services/base services/queue/storage tests/simulation/space",
     ),
     "health-seeds": Part(
