@@ -1,18 +1,20 @@
 """Helpers for the tests of the library's queues and workers."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from datetime import datetime, timedelta
-from functools import wraps
+from functools import partial, wraps
 from inspect import Signature, signature
 from typing import Any
+from unittest.mock import patch
 from zoneinfo import ZoneInfo
 
 import mufakat
 import mufakat.celery
 import mufakat.sync
-from mufakat.testing import simulated_cluster
+from mufakat.testing import SimulatedCluster, simulated_cluster
+from mufakat_server.services.simulation import cluster as simulation
 from tests.helpers import eventually
 from tests.library.scripted import ScriptedNode, concurrently, scripted
 
@@ -20,8 +22,21 @@ from tests.library.scripted import ScriptedNode, concurrently, scripted
 SATURDAY = datetime(2026, 3, 28, 12, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
-def simulated(story):
-    """Runs an async test in a simulated cluster. Its first two arguments are the cluster and a client."""
+one_node = partial(simulated_cluster, 1)
+
+
+@contextmanager
+def three_nodes(*groups: str, **options: Any) -> Iterator[SimulatedCluster]:
+    """A simulated cluster with only these groups. The heartbeats of each group take most of a simulation's time."""
+    with (
+        patch.object(simulation, "_World", partial(simulation._World, groups=groups)),
+        simulated_cluster(3, **options) as cluster,
+    ):
+        yield cluster
+
+
+def simulated(story, open_cluster=one_node):
+    """Runs an async test with one simulated node. Its first two arguments are the cluster and a client."""
 
     async def with_a_client(cluster, parameters) -> None:
         async with mufakat.connect(cluster.addresses) as mk:
@@ -29,11 +44,16 @@ def simulated(story):
 
     @wraps(story)
     def test(**parameters) -> None:
-        with simulated_cluster(now=SATURDAY) as cluster:
+        with open_cluster(now=SATURDAY) as cluster:
             cluster.run(with_a_client(cluster, parameters), within=timedelta(days=10).total_seconds())
 
     test.__signature__ = Signature([*signature(story).parameters.values()][2:])
     return test
+
+
+def replicated(*groups: str):
+    """Like `simulated`, but with three nodes that host these groups."""
+    return partial(simulated, open_cluster=partial(three_nodes, *groups))
 
 
 async def due_in_s(queue: mufakat.Queue, state: str) -> float:

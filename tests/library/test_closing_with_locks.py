@@ -8,7 +8,7 @@ import asyncio
 import pytest
 
 import mufakat
-from tests.library.queue_tools import simulated
+from tests.library.queue_tools import replicated, simulated
 from tests.library.scripted import scripted
 
 #: These delays of the close cover the way of a release and of the next grant.
@@ -36,7 +36,7 @@ async def test_a_lock_that_the_closing_client_releases_does_not_go_to_its_own_wa
 
 @pytest.mark.long
 @pytest.mark.parametrize("keys", ["a", "ab"])
-@simulated
+@replicated("lock")
 async def test_a_grant_at_any_moment_of_the_close_is_released(cluster, mk, keys):
     outcomes = set()
     for delay_s in DELAYS_SECONDS:

@@ -62,7 +62,7 @@ def test_a_burst_arrives_in_order_and_uses_no_attempts(receive: Callable[..., An
                     await queue.send([number, "x" * 10_000])
             return await asyncio.gather(*map(drain, queues))
 
-    with simulated_cluster() as cluster:
+    with simulated_cluster(1) as cluster:
         seen = cluster.run(story())
 
     assert not overflows
@@ -99,7 +99,7 @@ def test_each_request_of_a_burst_gets_its_response(operation, body, key, differe
                 assert sorted((id, status) for id, status, _ in responses) == [(id + 1, 200) for id in range(BURST)]
                 assert len({*re.findall(rf"<(\d+)>{TEXT}", str(responses))}) == different
 
-    with simulated_cluster() as cluster:
+    with simulated_cluster(1) as cluster:
         cluster.run(story())
 
     assert not overflows
@@ -133,7 +133,7 @@ def test_a_burst_of_pops_waits_while_the_client_does_not_read(ending, overflows,
                 responses += await socket.receive_json()
             assert [body["item"] for _, _, body in responses] == [TEXT * 20] * BURST
 
-    with simulated_cluster() as cluster:
+    with simulated_cluster(1) as cluster:
         cluster.run(story())
 
     assert len(overflows) == (ending == "never reads")

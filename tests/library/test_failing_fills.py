@@ -14,6 +14,7 @@ from mufakat._caching import renewing
 from mufakat.testing import simulated_cluster
 from tests.cluster.tools import wait_until
 from tests.library.adapters import Process
+from tests.library.queue_tools import three_nodes
 
 pytestmark = pytest.mark.long
 
@@ -36,7 +37,7 @@ def crowd(function, prepare=None, **options) -> tuple[float, list]:
                 beside.cancel()
             return time.monotonic() - began, outcomes
 
-    with simulated_cluster() as nodes:
+    with three_nodes("cache") as nodes:
         return nodes.run(story())
 
 
@@ -154,7 +155,7 @@ def test_call_that_starts_after_an_invalidation_gets_the_new_value():
             later = await asyncio.gather(load(), load(), load())
             return [await first, *later, await mk.cache().get("k")]
 
-    with simulated_cluster() as nodes:
+    with simulated_cluster(1) as nodes:
         assert nodes.run(story()) == ["new"] * 5
 
 
@@ -185,7 +186,7 @@ def test_callers_that_nest_two_keys_in_opposite_order_stop_waiting():
 
             return await asyncio.wait_for(asyncio.gather(call("a", "b"), call("b", "a")), 35)
 
-    with simulated_cluster() as nodes:
+    with simulated_cluster(1) as nodes:
         assert nodes.run(story()) == [7, 7]
 
 

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 import mufakat
-from tests.library.queue_tools import SATURDAY, simulated
+from tests.library.queue_tools import SATURDAY, replicated
 from tests.library.scripted import concurrently
 
 pytestmark = pytest.mark.long
@@ -38,7 +38,7 @@ async def trouble(cluster, random: Random, kind: str) -> None:
         *(pytest.param(kind, marks=pytest.mark.nightly) for kind in ("stop", "freeze", "cut")),
     ],
 )
-@simulated
+@replicated("queue")
 async def test_each_job_starts_once_despite_node_failures(cluster, mk, kind):
     """A message is redelivered only if its consumer fails."""
     jobs, begun, random = range(40), Counter(), Random(f"{kind} 0")
@@ -65,7 +65,7 @@ async def test_each_job_starts_once_despite_node_failures(cluster, mk, kind):
     assert begun == Counter(jobs)
 
 
-@simulated
+@replicated("queue")
 async def test_running_job_stays_with_its_worker_after_all_nodes_were_frozen(cluster, mk):
     """Regression: the client stopped extending after its timeout, so its old node requeued the job after the thaw."""
     queue, begun = mk.queue("jobs", visibility=3_600), []
@@ -88,7 +88,7 @@ async def test_running_job_stays_with_its_worker_after_all_nodes_were_frozen(clu
     assert begun == ["one"]
 
 
-@simulated
+@replicated("queue")
 async def test_job_that_finishes_during_an_outage_is_acknowledged_later(cluster, mk):
     """Regression: the client retried the ack for only ten seconds, so the job ran again after half a minute."""
     queue, begun = mk.queue("jobs"), []
@@ -113,7 +113,7 @@ async def test_job_that_finishes_during_an_outage_is_acknowledged_later(cluster,
     assert sorted(begun) == ["one", "two"]
 
 
-@simulated
+@replicated("queue")
 async def test_new_leader_redelivers_the_messages_of_dead_consumers(cluster, mk):
     """Known bug 80: in-flight deliveries and acknowledgements must be replicated to survive a leader change."""
     queue = mk.queue("jobs")
@@ -130,7 +130,7 @@ async def test_new_leader_redelivers_the_messages_of_dead_consumers(cluster, mk)
     assert await queue.take(wait=100) is None
 
 
-@simulated
+@replicated("queue")
 async def test_move_continues_under_a_new_leader(cluster, mk):
     """The move keeps its rate, and each message arrives once and in order."""
     count, per_second, letters = 60, 10, mk.queue("letters")
@@ -151,7 +151,7 @@ async def test_move_continues_under_a_new_leader(cluster, mk):
 
 
 @pytest.mark.nightly
-@simulated
+@replicated("queue")
 async def test_weekly_message_arrives_every_monday_at_eight(cluster, mk):
     """The leader is killed before the first Monday, and all nodes restart before the second Monday."""
     queue = mk.queue("reports")
@@ -182,7 +182,7 @@ async def test_weekly_message_arrives_every_monday_at_eight(cluster, mk):
 # Periodic work under a lock
 
 
-@simulated
+@replicated("lock")
 async def test_two_hosts_run_a_per_minute_job_once(cluster, mk):
     """One host is slightly late, the leader dies as each job ends, and every third attempt fails."""
     minutes, tries, done, dead = [1, 2, 3], [], [], []
@@ -216,7 +216,7 @@ async def test_two_hosts_run_a_per_minute_job_once(cluster, mk):
 @pytest.mark.parametrize(
     ("silent_s", "outcome"), [(12, mufakat.AlreadyDone), pytest.param(45, mufakat.LockLost, marks=pytest.mark.long)]
 )
-@simulated
+@replicated("lock")
 async def test_job_that_ends_during_an_outage_is_recorded_or_reports_lock_lost(cluster, mk, silent_s, outcome):
     """The client retries marking the period as done until the lock expires. After that, the job may be repeated."""
 

@@ -90,8 +90,8 @@ class Shop:
 
 
 @pytest.fixture
-def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
-    with simulated_cluster(now=EVENING) as nodes:
+def shop(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
+    with simulated_cluster(getattr(request, "param", 1), now=EVENING) as nodes:
         yield Shop(nodes, tmp_path / "shop.db", monkeypatch)
 
 
@@ -138,6 +138,7 @@ def test_order_that_was_never_enqueued_is_packed_at_night(shop):
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=pytest.mark.long if seed == 1 else pytest.mark.nightly) for seed in range(1, 8)]
 )
+@pytest.mark.parametrize("shop", [3], ids=["three nodes"], indirect=True)
 def test_accepted_orders_are_packed_despite_killed_processes(shop, seed):
     random = Random(seed)
     accepted: dict[str, int] = {}

@@ -8,7 +8,7 @@ import pytest
 import mufakat
 from mufakat._connection.calls import Calls
 from mufakat._locking.renewals import BATCH_KEYS
-from mufakat.testing import simulated_cluster
+from tests.library.queue_tools import three_nodes
 
 pytestmark = pytest.mark.long
 
@@ -33,7 +33,7 @@ def run(story):
         async with mufakat.connect(cluster.addresses) as client:
             return await story(cluster, client)
 
-    with simulated_cluster() as cluster:
+    with three_nodes("lock") as cluster:
         return cluster.run(with_client(cluster))
 
 

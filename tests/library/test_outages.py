@@ -6,13 +6,13 @@ import pytest
 
 import mufakat
 from mufakat._connection.websocket import NoWebSocket
-from mufakat.testing import simulated_cluster
+from tests.library.queue_tools import three_nodes
 
 pytestmark = pytest.mark.long
 
 
-def run(story):
-    with simulated_cluster() as nodes:
+def run(story, group="lock"):
+    with three_nodes(group) as nodes:
         return nodes.run(story(nodes))
 
 
@@ -122,7 +122,7 @@ def test_write_without_a_majority_is_reported_as_not_done(timeout):
         async with mufakat.connect(nodes.addresses) as mk:
             return await mk.cache().get("n")
 
-    assert run(story) is None
+    assert run(story, "cache") is None
 
 
 def test_write_that_a_leader_has_appended_stays_unknown():
@@ -135,7 +135,7 @@ def test_write_that_a_leader_has_appended_stays_unknown():
             with pytest.raises(mufakat.OutcomeUnknown):
                 await mk.cache().incr("n")
 
-    run(story)
+    run(story, "cache")
 
 
 @pytest.mark.parametrize("fault", FAULTS)

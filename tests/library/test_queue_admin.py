@@ -9,7 +9,7 @@ import mufakat.sync
 from mufakat_cli.queue import admin
 from mufakat_server.services.queue.moves import runner
 from mufakat_server.services.queue.sweeps import steps
-from tests.library.queue_tools import simulated
+from tests.library.queue_tools import replicated, simulated
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def two_dead(node, key):
 
 
 @pytest.mark.long
-@simulated
+@replicated("queue")
 async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
     monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
     queue, seen = mk.queue("jobs"), asyncio.Queue()

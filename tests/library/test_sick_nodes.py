@@ -10,10 +10,9 @@ import mufakat
 from mufakat._connection import nodes
 from mufakat._connection.websocket import NoWebSocket
 from tests.helpers import eventually
-from tests.library.queue_tools import has_stats, simulated
+from tests.library.queue_tools import has_stats, replicated
 from tests.library.scripted import concurrently
 
-GROUPS = ("lock", "queue", "cache")
 SICK = "node1"
 
 
@@ -54,7 +53,7 @@ async def collect(events, found: list) -> None:
 
 
 async def lead(cluster, client: mufakat.Client, node: str) -> None:
-    for group in GROUPS:
+    for group in cluster.world.groups:
         if await cluster.leader(group) != node:
             await client.calls.ask("admin.transfer_leader", {"group": group, "to": node}, changes=False)
 
@@ -70,7 +69,7 @@ FAULTS = pytest.mark.parametrize(
 
 
 @FAULTS
-@simulated
+@replicated("lock")
 async def test_a_short_lock_stays_held_and_waiters_keep_their_places(cluster, mk, fault, leader, caplog):
     order, holders = [], []
 
@@ -107,7 +106,7 @@ async def test_a_short_lock_stays_held_and_waiters_keep_their_places(cluster, mk
 
 @FAULTS
 @pytest.mark.parametrize("is_queue_setting", [False, pytest.param(True, marks=pytest.mark.nightly)])
-@simulated
+@replicated("queue")
 async def test_each_job_runs_once_on_its_first_attempt(cluster, mk, fault, leader, is_queue_setting):
     finished = []
 
@@ -130,6 +129,8 @@ async def test_each_job_runs_once_on_its_first_attempt(cluster, mk, fault, leade
             await asyncio.sleep(0.2)
             if number == 2:
                 fault(cluster.world)
+        # Polling the cluster for so long would take most of the test's time.
+        await eventually(lambda: len(finished) >= 50)
         await eventually(lambda: has_stats(other.queue("q"), ready=0, in_flight=0))
 
         assert old.address == cluster.addresses[0] != address_of(mk, "queue")
@@ -138,7 +139,7 @@ async def test_each_job_runs_once_on_its_first_attempt(cluster, mk, fault, leade
 
 
 @pytest.mark.long
-@simulated
+@replicated("queue")
 async def test_a_dequeue_in_progress_is_not_requeued(cluster, mk):
     queue, found = mk.queue("q"), []
     await lead(cluster, mk, "node2")
@@ -155,7 +156,7 @@ async def test_a_dequeue_in_progress_is_not_requeued(cluster, mk):
     assert found == [(number, number) for number in range(1, 101)]
 
 
-@simulated
+@replicated("queue")
 async def test_prefetched_messages_keep_their_order(cluster, mk):
     queue, found = mk.queue("q"), []
     for number in range(8):
@@ -172,7 +173,7 @@ async def test_prefetched_messages_keep_their_order(cluster, mk):
 
 
 @FAULTS
-@simulated
+@replicated("cache")
 async def test_a_cache_watch_moves_without_a_gap(cluster, mk, fault, leader):
     changes, keys = [], [*map(str, range(50))]
     await lead(cluster, mk, leader)
@@ -191,7 +192,7 @@ async def test_a_cache_watch_moves_without_a_gap(cluster, mk, fault, leader):
 
 
 @pytest.mark.long
-@simulated
+@replicated("queue")
 async def test_a_new_client_skips_a_sick_node_and_does_not_return(cluster, mk):
     slow_link(cluster.world)
     await eventually(lambda: is_sick(cluster))
@@ -205,7 +206,7 @@ async def test_a_new_client_skips_a_sick_node_and_does_not_return(cluster, mk):
 
 
 @pytest.mark.long
-@simulated
+@replicated("queue")
 async def test_a_client_stays_without_delay_until_it_reaches_a_healthy_node(cluster, mk, monkeypatch):
     loop, checked, is_healthy = asyncio.get_running_loop(), [], nodes.is_healthy
 

@@ -49,7 +49,7 @@ def test_top_finds_the_busiest_queue_and_the_most_contended_lock_on_the_last_pag
             await asyncio.wait(waiting)
             return sample
 
-    with simulated_cluster() as cluster:
+    with simulated_cluster(1) as cluster:
         sample = cluster.run(poll(cluster.addresses))
 
     assert (sample.queues[0][0], sample.locks[0]) == ("z", ("z", 2))

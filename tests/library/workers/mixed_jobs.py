@@ -17,7 +17,7 @@ from random import Random
 
 import mufakat
 from mufakat import Backoff, Hold, Middleware, Reject, Snooze
-from mufakat.testing import simulated_cluster
+from tests.library.queue_tools import three_nodes
 
 MESSAGES = 40
 ATTEMPTS = 3
@@ -240,7 +240,7 @@ def played(seed: int) -> Story:
     # The jobs log hundreds of expected tracebacks.
     logging.disable()
     try:
-        with simulated_cluster(seed=seed) as cluster:
+        with three_nodes("queue", seed=seed) as cluster:
             cluster.run(story.play(cluster), within=600)
     finally:
         logging.disable(logging.NOTSET)
