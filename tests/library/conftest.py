@@ -1,6 +1,7 @@
 """Shared fixtures: a real node, a proxy to it that blocks WebSockets, and a three-node cluster."""
 
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, nullcontext
 from socket import socket
 from typing import Any
 
@@ -77,9 +78,8 @@ def cli(node: str) -> Callable[..., Result]:
     return run
 
 
-@pytest_asyncio.fixture
-async def proxy(node: str) -> AsyncIterator[str]:
-    """The address of a proxy to `node` that rejects WebSockets."""
+@asynccontextmanager
+async def proxy_to(node: str) -> AsyncIterator[str]:
     async with ClientSession(auto_decompress=False) as session:
 
         async def forward(request: web.Request) -> web.StreamResponse:
@@ -102,6 +102,13 @@ async def proxy(node: str) -> AsyncIterator[str]:
             yield str(client.make_url("/"))
 
 
+@pytest_asyncio.fixture
+async def proxy(node: str) -> AsyncIterator[str]:
+    """The address of a proxy to `node` that rejects WebSockets."""
+    async with proxy_to(node) as address:
+        yield address
+
+
 @pytest.fixture
 def long_breaker_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raises the circuit breaker's timeouts, so that clients do not bypass the cache on a busy host."""
@@ -110,12 +117,10 @@ def long_breaker_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest_asyncio.fixture(params=["stream", "http"])
-async def mk(
-    request: pytest.FixtureRequest, node: str, proxy: str, long_breaker_timeouts: None
-) -> AsyncIterator[mufakat.Client]:
+async def mk(request: pytest.FixtureRequest, node: str, long_breaker_timeouts: None) -> AsyncIterator[mufakat.Client]:
     """A client. Each test runs twice: over a WebSocket and over plain HTTP."""
-    address = node if request.param == "stream" else proxy
-    async with mufakat.connect(address, name="test") as client:
+    route = nullcontext(node) if request.param == "stream" else proxy_to(node)
+    async with route as address, mufakat.connect(address, name="test") as client:
         yield client
 
 

@@ -34,6 +34,7 @@ DEFAULT_SCRIPT: dict[str, ScriptedResponse] = {
     "queue_push": {"msg_id": "1"},
     "queue_ack": {},
     "queue_nack": {},
+    "queue_reject": {},
     "queue_extend": {},
 }
 STALE = {"ok": False, "reason": "stale_receipt"}

@@ -239,6 +239,7 @@ async def test_response_after_the_close_of_the_client_shows_the_outcome(monkeypa
 async def test_miss_uses_the_fill_lease_of_its_only_read():
     async with scripted(cache_get={"hit": False, "lease": 5}, cache_put={"version": 7}) as (client, node):
         assert await in_thread(client.cache().get_or_set, "key", len) == 3
+        await (await node.wait_asked("cache.renew")).answer(ok=False)
 
         assert [each.operation for each in node.asked] == ["cache.get", "cache.renew", "cache.put"]
         assert node.values_of("cache.put", "lease") == [5]

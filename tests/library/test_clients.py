@@ -229,7 +229,12 @@ async def test_stop_iteration_in_a_load_function_reaches_the_caller():
             except StopIteration as error:
                 return repr(error)
 
-    async with scripted(cache_get={"hit": False, "lease": 7}, cache_delete={"deleted": False}) as (_, node):
+    script = {
+        "cache_get": {"hit": False, "lease": 7},
+        "cache_renew": {"ok": False},
+        "cache_delete": {"deleted": False},
+    }
+    async with scripted(**script) as (_, node):
         async with asyncio.timeout(5):
             assert "StopIteration()" == await asyncio.to_thread(read)
 

@@ -154,7 +154,7 @@ async def test_calls_that_end_a_job_or_a_lock_get_the_next_room(operation):
     async def many(operation: str, count: int) -> None:
         await asyncio.gather(*(client.ask(operation, {"number": number}) for number in range(count)))
 
-    async with limited(queue_reject={}) as (client, node), concurrently(many("queue.push", 3 * LIMIT)):
+    async with limited() as (client, node), concurrently(many("queue.push", 3 * LIMIT)):
         pushed = await node.wait_asked("queue.push", LIMIT)
         async with concurrently(many(operation, 3)):
             await eventually(lambda: client.calls.nodes.chosen("queue")._line.count == 2 * LIMIT + 3)

@@ -117,10 +117,13 @@ async def test_client_leaves_the_backoff_to_the_queue_unless_it_has_its_own(opti
 
 @pytest.mark.parametrize(("arguments", "fields"), [((), {}), ((0,), {"delay": 0}), ((5,), {"delay": 5})])
 async def test_nack_sends_only_a_given_delay(arguments, fields):
+    def nack_in_thread():
+        with mufakat.sync.connect(node.address) as client:
+            client.queue("q").take().nack(*arguments)
+
     async with scripted(queue_deq=given()) as (mk, node):
         await (await mk.queue("q").take()).nack(*arguments)
-        with mufakat.sync.connect(node.address) as client:
-            await asyncio.to_thread(lambda: client.queue("q").take().nack(*arguments))
+        await asyncio.to_thread(nack_in_thread)
 
     assert [{"msg_id": "1", "receipt": "1", **fields}] * 2 == [each.body for each in node.of("queue.nack")]
 

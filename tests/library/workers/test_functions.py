@@ -253,7 +253,7 @@ async def test_sys_exit_in_the_last_attempt_makes_a_dead_letter_and_leaves_run()
     async def leave(_: int) -> None:
         sys.exit(2)
 
-    async with scripted(queue_reject={}) as (client, node):
+    async with scripted() as (client, node):
         client.queue("q").worker(retry=mufakat.Backoff(max_attempts=1))(leave)
         async with concurrently(node.deliver(1)):
             with pytest.raises(SystemExit, match="2"):

@@ -296,7 +296,7 @@ class Recording(Middleware):
 async def test_middleware_sees_how_a_job_has_settled_its_own_message(settle, expected):
     recording = Recording()
     async with (
-        scripted(queue_reject={}) as (_, node),
+        scripted() as (_, node),
         mufakat.connect(node.address, middleware=[recording]) as client,
     ):
         client.queue("q").worker(lambda _: settle(mufakat.current_message()))
