@@ -4,7 +4,6 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -57,7 +56,7 @@ for step in steps:
 
 
 def test_each_release_invalidates_the_results_of_the_other(node, tmp_path):
-    check_out(FLOOR_RELEASE, old := tmp_path / "old", Path("clients/python"))
+    check_out(FLOOR_RELEASE, old := tmp_path / "old")
 
     def run(name: str, *steps: str) -> list[str]:
         environ = os.environ | ({"PYTHONPATH": str(old / "clients/python")} if name[:3] == "old" else {})

@@ -1,15 +1,10 @@
 """Tests the methods of `Queue` for schedules."""
 
 import pytest
-from click.testing import CliRunner
 
 import mufakat
 import mufakat.sync
-from mufakat_cli.commands import DATA
-from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import scripted
-from tests.released import FLOOR_RELEASE
-from tests.released.checkout import released_node
 
 #: The responses to the field `queue` of `queue.unschedule`, from a node of 0.5.0 and from a newer node of its group.
 OLDER = {
@@ -43,23 +38,6 @@ async def test_queue_neither_replaces_nor_deletes_the_schedule_of_another_queue(
     assert [each.payload for each in await backups.schedules()] == ["save"]
     assert await backups.unschedule(key)
     await reports.schedule(key, payload="print", every=3_600)
-
-
-@pytest.mark.long
-@pytest.mark.cluster
-def test_schedule_stays_with_its_queue_at_a_released_node(tmp_path):
-    with released_node(FLOOR_RELEASE, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
-        address = f"127.0.0.1:{node.port}"
-        with mufakat.sync.connect(address, timeout=WITHIN_SECONDS) as mk:
-            backups, reports = mk.queue("backups"), mk.queue("reports")
-            backups.schedule("nightly", payload=1, every=3_600)
-
-            with pytest.raises(mufakat.Refused, match="`backups` already has a schedule `nightly`"):
-                reports.schedule("nightly", payload=1, every=3_600)
-            for words in ("schedule nightly reports 1 --every 60", "unschedule nightly --queue reports"):
-                assert CliRunner().invoke(DATA, f"queue {words} --nodes {address}").exit_code == 2
-
-            assert [each.unschedule("nightly") for each in (reports, backups, backups)] == [False, True, False]
 
 
 @pytest.mark.parametrize("refusal", OLDER.values(), ids=list(OLDER))

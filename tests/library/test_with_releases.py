@@ -6,9 +6,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 import mufakat
 import mufakat.sync
+from mufakat_cli.commands import DATA
 from tests.helpers import WITHIN_SECONDS
 from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, released_node
@@ -46,6 +48,13 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
+@pytest.fixture(scope="module")
+def old_node(tmp_path_factory):
+    """The address of a node of the release. Each test must use its own names."""
+    with released_node(FLOOR_RELEASE, tmp_path_factory.mktemp("release"), start_seconds_max=WITHIN_SECONDS) as node:
+        yield f"http://127.0.0.1:{node.port}"
+
+
 def run_program(address: str, key: str, **environ: str) -> Path:
     """Returns the file of the library that the program has used."""
     command = [sys.executable, "-c", PROGRAM, address, key]
@@ -55,22 +64,18 @@ def run_program(address: str, key: str, **environ: str) -> Path:
 
 
 def test_released_library_works_with_new_nodes(node, tmp_path):
-    check_out(FLOOR_RELEASE, old := tmp_path / "old", Path("clients/python"))
+    check_out(FLOOR_RELEASE, old := tmp_path / "old")
 
     assert run_program(node, "released-library", PYTHONPATH=str(old / "clients/python")).is_relative_to(old)
 
 
-def test_new_library_works_with_released_nodes(tmp_path):
-    with released_node(FLOOR_RELEASE, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
-        assert not run_program(f"http://127.0.0.1:{node.port}", "key").is_relative_to(tmp_path)
+def test_new_library_works_with_released_nodes(old_node):
+    assert run_program(old_node, "key") == Path(mufakat.__file__)
 
 
-def test_snooze_and_hold_use_no_attempt_with_released_nodes(tmp_path):
+def test_snooze_and_hold_use_no_attempt_with_released_nodes(old_node):
     errors = [mufakat.Snooze(0), mufakat.Snooze(0.01), mufakat.Hold(0.01, "queue"), mufakat.Hold(0.01, "group")]
-    with (
-        released_node(FLOOR_RELEASE, tmp_path, start_seconds_max=WITHIN_SECONDS) as node,
-        mufakat.sync.connect(f"http://127.0.0.1:{node.port}") as client,
-    ):
+    with mufakat.sync.connect(old_node) as client:
         queue = client.queue("jobs")
         queue.configure(max_deliveries=1)
         assert ["cancelled"] == [*queue.cancel(queue.send("other job")).values()]
@@ -82,3 +87,16 @@ def test_snooze_and_hold_use_no_attempt_with_released_nodes(tmp_path):
                 raise error
 
         assert ["gone"] == [each.reason for each in queue.dead.list()]
+
+
+def test_schedule_stays_with_its_queue_at_a_released_node(old_node):
+    with mufakat.sync.connect(old_node, timeout=WITHIN_SECONDS) as mk:
+        backups, reports = mk.queue("backups"), mk.queue("reports")
+        backups.schedule("nightly", payload=1, every=3_600)
+
+        with pytest.raises(mufakat.Refused, match="`backups` already has a schedule `nightly`"):
+            reports.schedule("nightly", payload=1, every=3_600)
+        for words in ("schedule nightly reports 1 --every 60", "unschedule nightly --queue reports"):
+            assert CliRunner().invoke(DATA, f"queue {words} --nodes {old_node}").exit_code == 2
+
+        assert [each.unschedule("nightly") for each in (reports, backups, backups)] == [False, True, False]
