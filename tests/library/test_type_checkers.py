@@ -6,6 +6,7 @@ payload, and each checker must report exactly the wrong lines.
 
 import inspect
 import json
+import os
 import re
 import subprocess
 import sys
@@ -21,6 +22,17 @@ import mufakat.sync
 pytestmark = pytest.mark.long
 
 LIBRARY = Path(__file__).parents[2] / "clients" / "python"
+#: The skipped packages are slow to read, and no checked signature uses them.
+MYPY_SETTINGS = f"""
+[mypy]
+strict = true
+mypy_path = {LIBRARY}
+follow_imports = silent
+cache_dir = {os.devnull}
+
+[mypy-aiohttp.*,pydantic.*,pydantic_core.*,rich.*]
+follow_imports = skip
+"""
 WRONG = "  # wrong"
 START = """
 from dataclasses import dataclass
@@ -128,7 +140,7 @@ def output_of(program: Path, *command: str) -> str:
 
 
 def mypy(program: Path) -> dict[int, str]:
-    (program.parent / "mypy.ini").write_text(f"[mypy]\nstrict = true\nmypy_path = {LIBRARY}\nfollow_imports = silent")
+    (program.parent / "mypy.ini").write_text(MYPY_SETTINGS)
     errors = re.findall(r"^program\.py:(\d+): error: (.*)", output_of(program, "mypy"), re.MULTILINE)
     return {int(line): text for line, text in errors}
 
