@@ -9,6 +9,7 @@ from pathlib import Path
 
 from tests.cluster.tools import Cluster
 from tests.helpers import code_blocks
+from tests.library import interpreters
 
 #: The frameworks' executables are in the same directory as the Python interpreter.
 BIN = Path(sys.executable).parent
@@ -36,8 +37,8 @@ class Process:
     def __init__(self, folder: Path, *command: str, environ: dict[str, str] | None = None) -> None:
         self.log = folder / f"{len(list(folder.glob('*.log')))}.log"
         with self.log.open("wb") as log:
-            self._process = subprocess.Popen(
-                [str(BIN / command[0]), *command[1:]],
+            self._process = interpreters.popen(
+                command,
                 cwd=folder,
                 env={**os.environ, **(environ or {})},
                 stdout=log,
@@ -77,5 +78,4 @@ class Process:
 
 def run(folder: Path, file: str) -> str:
     """Runs a Python file and returns its output."""
-    command = [sys.executable, file]
-    return subprocess.run(command, cwd=folder, timeout=30, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return interpreters.run(["python", file], cwd=folder, check=True).stdout

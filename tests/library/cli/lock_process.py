@@ -9,13 +9,13 @@ from subprocess import PIPE
 from typing import Any
 
 import mufakat.sync
-from tests.library.adapters import MUFAKAT
+from tests.library import interpreters
 
 #: The CLI with a shorter grace period between a lost lock and SIGKILL.
 WITH_GRACE = (
     "from mufakat_cli import entry; from mufakat_cli.lock import running; running.KILL_SECONDS = {}; entry.main()"
 )
-IMPATIENT = (sys.executable, "-c", WITH_GRACE.format(0.1))
+IMPATIENT = ("python", "-c", WITH_GRACE.format(0.1))
 #: The CLI on a pseudo-terminal that the test controls. It prints each signal that it forwards.
 AT_A_TERMINAL = (
     sys.executable,
@@ -30,10 +30,12 @@ AT_A_TERMINAL = (
 
 
 @contextmanager
-def running(*arguments: str, program: Sequence[str] = (MUFAKAT,)) -> Iterator[subprocess.Popen[str]]:
+def running(*arguments: str, program: Sequence[str] = ("mufakat",)) -> Iterator[subprocess.Popen[str]]:
     """Starts `mufakat lock run` with these arguments, and terminates it when the block ends."""
     words = [*program, "lock", "run", *arguments]
-    with subprocess.Popen(words, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True, start_new_session=True) as process:
+    with interpreters.popen(
+        words, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True, start_new_session=True
+    ) as process:
         try:
             yield process
         finally:

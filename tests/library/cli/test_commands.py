@@ -30,6 +30,7 @@ from mufakat_cli.queue.commands import Moment
 from mufakat_cli.site import view_of
 from mufakat_cli.values import value_of
 from tests.helpers import code_blocks
+from tests.library import interpreters
 from tests.library.adapters import BIN, MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, granted, scripted
 
@@ -42,10 +43,15 @@ def printed(result: Result) -> str:
     return result.stdout.removesuffix("\n")
 
 
-def shell(node: str, script: str) -> subprocess.CompletedProcess[str]:
+def variables_for(node: str) -> dict[str, str]:
     environ = {"PATH": f"{BIN}:{os.environ['PATH']}", "HOME": os.environ["HOME"], "MUFAKAT_NODES": node}
-    environ["MUFAKAT_HOME"] = os.environ["MUFAKAT_HOME"]
-    return subprocess.run(["bash", "-e", "-c", script], env=environ, capture_output=True, text=True, check=False)
+    return environ | {"MUFAKAT_HOME": os.environ["MUFAKAT_HOME"]}
+
+
+def shell(node: str, script: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        ["bash", "-e", "-c", script], env=variables_for(node), capture_output=True, text=True, check=False
+    )
 
 
 # Output and exit codes
@@ -725,7 +731,7 @@ def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
     script = "".join(code_blocks(page, "sh"))
     assert "# -> " in script
 
-    done = shell(node, re.sub(r"MUFAKAT_NODES=\S+", f"MUFAKAT_NODES={node}", script))
+    done = interpreters.run_script(re.sub(r"MUFAKAT_NODES=\S+", f"MUFAKAT_NODES={node}", script), variables_for(node))
 
     assert (0, re.findall("# -> (.+)$", script, re.MULTILINE)) == (done.returncode, done.stdout.splitlines()), done
 
@@ -736,6 +742,6 @@ def test_cron_job_on_several_hosts_runs_once(node):
     (crontab,) = code_blocks("guides/locks.md", "text")
     command = crontab.splitlines()[-1].removeprefix("0 2 * * *").replace("send-invoices", "echo sent")
 
-    runs = [shell(node, command) for _ in range(2)]
+    runs = [interpreters.run_script(command, variables_for(node)) for _ in range(2)]
 
     assert [(0, "sent\n"), (0, "")] == [(run.returncode, run.stdout + run.stderr) for run in runs]

@@ -14,6 +14,7 @@ import mufakat.sync
 from mufakat._working.run import DRAIN_SECONDS
 from mufakat_cli.output import seconds
 from tests.helpers import WITHIN_SECONDS, eventually
+from tests.library import interpreters
 from tests.library.adapters import MUFAKAT
 from tests.library.queue_tools import due_in_s, has_stats
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
@@ -29,12 +30,8 @@ def test_a_command_is_run_for_each_message(node, key):
         queue.send_many(["good", {"bad": msgspec.Raw(b"1.10")}])
         script = 'read -r value; echo "$value $MUFAKAT_DELIVERY"; [ "$value" = good ]'
 
-        done = subprocess.run(
-            [MUFAKAT, "queue", "run", "--node", node, "--idle", "0.5", key, "--", "sh", "-c", script],
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=30,
+        done = interpreters.run(
+            ["mufakat", "queue", "run", "--node", node, "--idle", "0.5", key, "--", "sh", "-c", script]
         )
 
         assert (1, 'good 1\n{"bad": 1.10} 1\n') == (done.returncode, done.stdout)
@@ -50,8 +47,8 @@ def test_signalled_worker_requeues_its_message(node, key, told):
     with mufakat.sync.connect(node) as mk:
         queue = mk.queue(key)
         queue.send("long")
-        command = (MUFAKAT, "queue", "run", "--node", node, key, "--", "sh", "-c", "cat; sleep 1000 & wait")
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        command = ("mufakat", "queue", "run", "--node", node, key, "--", "sh", "-c", "cat; sleep 1000 & wait")
+        with interpreters.popen(command, stdout=subprocess.PIPE, text=True) as process:
             assert "long\n" == process.stdout.readline()
             process.send_signal(told)
 
@@ -224,12 +221,8 @@ def test_schedule_variables_are_empty_unless_the_headers_fit_into_the_environmen
             mk.queue(key).send(1, headers=None if name is None else {"mufakat.schedule": name})
 
     script = 'echo "[$MUFAKAT_SCHEDULE$MUFAKAT_DUE]"'
-    done = subprocess.run(
-        [MUFAKAT, "queue", "run", "--node", node, "--idle", "0", key, "--", "sh", "-c", script],
-        capture_output=True,
-        text=True,
-        check=True,
-        timeout=30,
+    done = interpreters.run(
+        ["mufakat", "queue", "run", "--node", node, "--idle", "0", key, "--", "sh", "-c", script], check=True
     )
 
     assert done.stdout.splitlines() == ["[a b=c]", "[]", "[]", "[]", "[]"]

@@ -1,7 +1,6 @@
 """Tests `mufakat queue receive` and `mufakat queue run` with several queues or a prefix."""
 
 import json
-import subprocess
 
 import pytest
 from click.shell_completion import ShellComplete
@@ -9,7 +8,7 @@ from click.shell_completion import ShellComplete
 import mufakat.sync
 from mufakat_cli.commands import DATA
 from mufakat_cli.queue import worker
-from tests.library.adapters import MUFAKAT
+from tests.library import interpreters
 
 
 @pytest.fixture
@@ -135,8 +134,8 @@ def test_run_tells_the_command_its_queue_and_has_one_concurrency(node, key, tmp_
         client.queue(f"{key} high").send_many([1, 2])
     options = ("--strict", "--queue", f"{key} high", "--queue", f"{key} low", "--idle", "0")
 
-    command = (MUFAKAT, "queue", "run", "--node", node, *options, "--", "sh", "-c", script)
-    done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
+    command = ("mufakat", "queue", "run", "--node", node, *options, "--", "sh", "-c", script)
+    done = interpreters.run(command, check=True)
 
     assert done.stdout == f"{key} high 1\n{key} high 2\n{key} low 3\n"
 

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 import mufakat.sync
+from tests.library import interpreters
 from tests.library.adapters import MUFAKAT
 
 DATA = b"\xef\xbb\xbfGIF89a\x00\xff\x1b[0m\r\n"
@@ -49,7 +50,8 @@ def test_a_schedule_takes_bytes(cli, key, node):
 def test_a_command_reads_bytes_or_their_json(cli, key, node_in_environment, options, expected):
     cli("queue", "send", "--raw", key, "-", stdin=b"\xff\n")
 
-    assert expected == subprocess.check_output([MUFAKAT, "queue", "run", *options, "--idle", "0", key, "--", "cat"])
+    command = ["mufakat", "queue", "run", *options, "--idle", "0", key, "--", "cat"]
+    assert expected == interpreters.run(command, text=False, check=True).stdout
 
 
 @pytest.mark.parametrize(

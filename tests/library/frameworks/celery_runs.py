@@ -3,10 +3,10 @@
 import json
 import logging
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
+from tests.library import interpreters
 from tests.library.adapters import Process
 
 PROGRAM = Path(__file__).with_name("celery_program.py")
@@ -38,7 +38,7 @@ def worker(folder: Path, name: str, processes: int, queues: str) -> Process:
 
 
 def start_sender(folder: Path, part: str) -> subprocess.Popen[bytes]:
-    return subprocess.Popen([sys.executable, "program.py", part], cwd=folder, stdout=subprocess.PIPE)
+    return interpreters.popen(["python", "program.py", part], cwd=folder, stdout=subprocess.PIPE)
 
 
 def result_of(sender: subprocess.Popen[bytes]) -> Any:

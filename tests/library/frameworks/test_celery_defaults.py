@@ -14,7 +14,7 @@ import mufakat.celery  # noqa: F401 makes mufakat:// known
 from bench.node import is_ready
 from mufakat import sync
 from tests.cluster.tools import kill_process_of, wait_until
-from tests.library.adapters import Process
+from tests.library.adapters import BIN, Process
 from tests.library.brokers import url_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -42,7 +42,8 @@ class Site:
         }
         (self._folder / "settings.json").write_text(json.dumps(settings))
         command = ("-A", "program", "worker", "--pool", pool, "-c", "2", "--without-mingle", "--without-gossip")
-        return Process(self._folder, "celery", *command, *options)
+        # gevent must patch the standard library before the imports, so that worker cannot be a fork.
+        return Process(self._folder, str(BIN / "celery") if pool == "gevent" else "celery", *command, *options)
 
     def send(self, name: str, does: str = "", *, task: str = "job", group: str | None = None, **options) -> None:
         headers = {"mufakat_group": group}

@@ -21,6 +21,7 @@ import mufakat
 import mufakat.sync
 from mufakat.opentelemetry import Tracing
 from tests.helpers import code_blocks, eventually
+from tests.library import interpreters
 from tests.library.queue_tools import has_stats, simulated
 from tests.library.scripted import STALE, concurrently, first_of, scripted
 from tests.library.senders import both_clients, running
@@ -352,10 +353,10 @@ def test_the_typed_worker_of_the_guide_continues_the_trace_of_its_sender(node, t
     (tmp_path / "shop.py").write_text(SHOP.replace("http://localhost:8001", node))
     (session,) = code_blocks("guides/tracing.md", "console")
     shown = [line for line in session.splitlines(keepends=True) if not line.startswith("$ ")]
-    command = [sys.executable, "-u", Path(sys.executable).with_name("mufakat"), "worker", "shop:mk"]
+    command = ["python", "-u", Path(sys.executable).with_name("mufakat"), "worker", "shop:mk"]
 
-    sent = subprocess.check_output([sys.executable, "shop.py"], cwd=tmp_path, text=True, timeout=60)
-    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as worker:
+    sent = interpreters.run(["python", "shop.py"], cwd=tmp_path, check=True).stdout
+    with interpreters.popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as worker:
         try:
             printed = [worker.stdout.readline() for _ in shown[1:]]
         finally:

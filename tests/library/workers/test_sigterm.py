@@ -35,7 +35,10 @@ def started(node, key, tmp_path):
         (tmp_path / "worker.py").write_text(first + PROGRAM + textwrap.dedent(text))
         with mufakat.sync.connect(node) as client:
             client.queue(key).send_many(range(1, messages + 1))
-        return Process(tmp_path, *before, sys.executable, "-u", "worker.py", node, key)
+        # A fork has already imported the library.
+        return Process(
+            tmp_path, *before, sys.executable if before or first else "python", "-u", "worker.py", node, key
+        )
 
     return start
 
