@@ -28,7 +28,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from importlib import metadata
 from pathlib import Path
 from random import randrange
@@ -433,12 +433,18 @@ def simulated_cluster(
         ClusterFailed: `mufakat-server` is not installed, or an event loop is already running. Also raised at
             the end of the `with` block if there was a failure that no call of `run` has reported.
     """
+    return _simulator()(nodes, seed, now)
+
+
+@cache
+def _simulator() -> Callable[..., AbstractContextManager[SimulatedCluster]]:
+    """Loads the simulator once, because the search reads a file of each installed package."""
     try:
         (found,) = metadata.entry_points(group="mufakat.testing", name="simulated_cluster")
         open_cluster: Callable[..., AbstractContextManager[SimulatedCluster]] = found.load()
     except (ValueError, ImportError) as error:
         raise ClusterFailed(_server_missing("A simulated cluster")) from error
-    return open_cluster(nodes, seed, now)
+    return open_cluster
 
 
 def _server_missing(subject: str) -> str:
