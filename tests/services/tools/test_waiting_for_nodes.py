@@ -1,11 +1,16 @@
 """Tests how long `member set` and `restore` wait for remote nodes. The nodes' responses and the clock are fakes."""
 
+from contextlib import nullcontext
+from types import SimpleNamespace as Stub
+
 import pytest
 
+from mufakat_cli.reports import Reason
 from mufakat_server.raft.admission.group_identity import restored_group_id
 from mufakat_server.services.tools.launcher import node_client
 from mufakat_server.services.tools.launcher.access import NO_RESPONSE, TLS_FAILED
 from mufakat_server.services.tools.launcher.commands.member_sets import READY_SECONDS_MAX
+from mufakat_server.services.tools.launcher.errors import AccessDenied
 from mufakat_server.services.tools.launcher.inspection import waiting
 from mufakat_server.services.tools.launcher.recovery.restoring import verified
 from mufakat_server.services.tools.offline.restore import first_index
@@ -131,3 +136,28 @@ def test_interrupted_restore_fails_at_once_without_the_admin_role(nodes, tmp_pat
     result = run("restore", file, "--node", "n1.invalid:8000")
 
     assert (nodes.now, told(result)) == (0, "Nothing was restored. This needs the role admin.")
+
+
+@pytest.mark.parametrize("denied_seconds", [2, 60])
+def test_long_wait_outlasts_a_change_of_the_token_file(nodes, monkeypatch, denied_seconds):
+    """The command reads the new token at once, and a node about two seconds later."""
+    changed_at, ready_at = 20, 40
+
+    def view_of(*_, **__):
+        is_denied = changed_at <= nodes.now < changed_at + denied_seconds
+        member = Stub(id="n1", fault="", report=True, status=node_client.Denial("rejects") if is_denied else None)
+        member.node, member.report_of = Stub(groups=()), lambda _: None
+        return Stub(nodes=[member])
+
+    def wait():
+        def look(*_):
+            return {"n1": {"": Reason("behind")}} if nodes.now < ready_at else {}
+
+        waiting._wait(None, look, count=1, goal="ready", timeout_seconds=None, stuck_seconds=90)
+
+    monkeypatch.setattr(waiting, "cluster_view_of", view_of)
+    with nullcontext() if denied_seconds == 2 else pytest.raises(AccessDenied):
+        wait()
+
+    expected = ready_at if denied_seconds == 2 else changed_at + waiting.BLOCKED_SECONDS_MAX
+    assert nodes.now == pytest.approx(expected, abs=waiting.SLOW_POLL_SECONDS)

@@ -136,7 +136,7 @@ def _wait(
     """
     progress = StartupProgress()
     began = time.monotonic()
-    waited = advanced = 0.0
+    waited = advanced = accepted = 0.0
     with ProgressLine() as line:
         while True:
             # A long wait suggests a slow host. Its nodes need more time to respond, and each poll slows them down.
@@ -150,7 +150,9 @@ def _wait(
                 raise ClusterError(f"Not all nodes are {goal}. {' '.join(faults)}")
             denials = [f"{each.id} {each.status}." for each in members if isinstance(each.status, Denial)]
             # A node needs a moment to notice a changed token file or certificate.
-            if denials and waited >= BLOCKED_SECONDS_MAX:
+            if not denials:
+                accepted = waited
+            elif waited - accepted >= BLOCKED_SECONDS_MAX:
                 raise AccessDenied(f"{' '.join(denials)} If the settings have changed, run `mufakat restart`.")
             silent = [each for each in members if not each.report and each.node in backend.topology.nodes]
             if ended := [each.node for each in silent if not each.process.is_running]:
