@@ -60,3 +60,15 @@ async def test_damaged_file_is_replaced_and_keeps_each_recent_election_once(tmp_
 
     earlier = started(tmp_path, [])[1].operator.earlier_elections["lock"]
     assert [*range(2, KEPT_MAX + 2)] == [each.term for each in earlier]
+
+
+async def test_old_transfers_do_not_hide_the_elections_of_a_restored_group(tmp_path):
+    """A restored group continues from the term of its backup, so it repeats terms."""
+    terms = range(2, 2 + ELECTIONS_MANY)
+    await started(tmp_path, [election(term, "transfer") for term in terms])[0].save()
+    _, context = started(tmp_path, [election(term) for term in terms], 1_000 + 2 * ELECTIONS_SECONDS)
+
+    response = to_builtins(await elections(Stub(context=context), GroupQuery()))
+    found = findings_of(dict.fromkeys(NODES, status()), {"a": response}, [], LOCAL, ["lock"])
+
+    assert [f"`lock` had {ELECTIONS_MANY} elections in the last 10 min."] == [it.what for it in found]

@@ -14,6 +14,9 @@ CLOCKS_SECONDS = 5.0
 #: A group is reported if it had this many elections within this time. Transfers of the leadership do not count.
 ELECTIONS_MANY = 5
 ELECTIONS_SECONDS = 600.0
+#: Older transfers are ignored, because a restored group repeats terms. The extra minute is for a node that noticed
+#: the same election later.
+TRANSFERS_SECONDS = ELECTIONS_SECONDS + 60
 
 
 class _Step(Struct, frozen=True):
@@ -60,7 +63,7 @@ def frequent_elections(
         for group, known in response.groups.items():
             seen: list[_Election | _EarlierElection] = [*known.earlier, *known.elections]
             for each in seen:
-                if each.is_transfer:
+                if each.is_transfer and each.began_at > response.now - TRANSFERS_SECONDS:
                     transfers.setdefault(group, set()).add(each.term)
                 elif each.began_at > response.now - ELECTIONS_SECONDS:
                     counts.setdefault(group, set()).add(each.term)
