@@ -49,7 +49,11 @@ class ElectionFile:
         """Writes the file if an election has ended since the last call."""
         if self._context is not None and self._add_new(self._context):
             with contextlib.suppress(OSError):
-                await asyncio.to_thread(self._path.write_bytes, msgspec.json.encode(self._kept))
+                await asyncio.to_thread(self._write, msgspec.json.encode(self._kept))
+
+    def _write(self, content: bytes) -> None:
+        self._path.touch(mode=0o600)
+        self._path.write_bytes(content)
 
     def _add_new(self, context: NodeContext) -> bool:
         has_added = False

@@ -72,3 +72,9 @@ async def test_old_transfers_do_not_hide_the_elections_of_a_restored_group(tmp_p
     found = findings_of(dict.fromkeys(NODES, status()), {"a": response}, [], LOCAL, ["lock"])
 
     assert [f"`lock` had {ELECTIONS_MANY} elections in the last 10 min."] == [it.what for it in found]
+
+
+async def test_only_the_owner_can_read_the_file(tmp_path):
+    await started(tmp_path, [election(2)])[0].save()
+
+    assert (tmp_path / ELECTIONS_NAME).stat().st_mode & 0o777 == 0o600
