@@ -69,6 +69,7 @@ async def test_monotonic_times_are_reported_as_wall_clock_times():
         environment=SimpleNamespace(clock_ms=lambda: 100_000, wall_us=lambda: 1_700_000_000_500_000),
         # The `queue` group is missing, as if its data were damaged.
         admins={"lock": SimpleNamespace(elections=lambda: [record])},
+        operator=SimpleNamespace(earlier_elections={}),
     )
 
     answer = await elections.elections(SimpleNamespace(context=here), GroupQuery())  # type: ignore[arg-type]
