@@ -87,6 +87,7 @@ $(error `$(call ASKED,kill-leader scale)` takes GROUP=lock|queue|cache, not a no
 endif
 endif
 $(call REJECT,$(if $(NODE),,$(call ASKED,start)),Name a node: `make start NODE=node1`. `make up` starts the cluster)
+$(call REJECT,$(and $(call ASKED,release),$(call ON_COMMAND_LINE,TESTS PART)),A release runs all its checks. `make rehearsal` makes no commit)
 
 # These targets run `mufakat`, which then gives its advice as make commands.
 up down status logs kill-leader start scale monitoring: export _MUFAKAT_CALLER := make

@@ -86,12 +86,15 @@ def tests_of(part: str, exercises: str, *further: Command) -> dict[str, Part]:
 #: The code that replicates any service.
 REPLICATION = "raft common services/base"
 SERVICES = "services/lock services/queue services/cache"
-SIMULATOR = "services/simulation tests/simulation"
+SIMULATOR = "services/simulation tests/simulation tests/faults.mk"
 LIBRARY = "clients/python/mufakat"
 COMMANDS = "clients/python/mufakat_cli services/cli services/tools"
 NODE = "services/app.py services/server services/operations"
-CHART = "docker/kubernetes docker/Dockerfile tests/kubernetes"
-DEPENDENCIES = "pyproject.toml clients/python/pyproject.toml release/requirements"
+CHART = (
+    "docker/kubernetes docker/Dockerfile services/tools/launcher/commands/member_sets.py "
+    "services/tools/launcher/recovery tests/kubernetes"
+)
+DEPENDENCIES = ".python-version pyproject.toml clients/python/pyproject.toml release/requirements"
 
 PARTS: dict[str, Part] = {
     "services": Part(
@@ -106,10 +109,10 @@ PARTS: dict[str, Part] = {
     **tests_of("monitoring", "docker/monitoring common/telemetry raft/reporting services/operations"),
     **tests_of("library", "clients"),
     **tests_of("browser", "services/protocols/web"),
-    **tests_of("clients", "services/protocols/redis services/protocols/sqs"),
+    **tests_of("clients", "services/protocols/redis services/protocols/sqs services/queue services/cache"),
     **tests_of(
         "released",
-        f"{REPLICATION} {SERVICES} services/compat",
+        f"{REPLICATION} {SERVICES} {NODE} {LIBRARY} {COMMANDS} services/compat services/protocols",
         make(f"chaos-upgrade FROM={FLOOR_RELEASE} ROUNDS=1"),
     ),
     "eager": Part([module("pytest --numprocesses auto --dist loadgroup --eager-tasks tests/library")], LIBRARY),
@@ -150,7 +153,8 @@ PARTS: dict[str, Part] = {
     ),
     "network": Part(
         [make("chaos-network")],
-        f"raft/transport common/net common/lookups.py {LIBRARY}/_connection tests/chaos/network",
+        f"raft/transport common/net common/lookups.py {LIBRARY}/_connection tests/chaos/network "
+        "tests/name_server.py tests/packet_loss.py",
     ),
     "leases": Part([make("check-leases")], "raft/core/leases.py tests/lease_model"),
     "memory": Part([make("sim-soak")], f"{REPLICATION} {SERVICES} {NODE} services/protocols tests/chaos/soak"),
@@ -160,19 +164,18 @@ PARTS: dict[str, Part] = {
     "kubernetes-moves": Part(
         [(*make("test-kubernetes"), "ONLY=not (test_changes or test_backups or test_volumes)")], CHART
     ),
-    "redis": Part([make("test-redis")], "services/protocols/redis"),
+    "redis": Part([make("test-redis")], "services/protocols/redis services/cache"),
     "oldest": Part(with_dependencies("oldest", resolution="lowest-direct"), DEPENDENCIES),
     "newest": Part(with_dependencies("newest", resolution="highest"), DEPENDENCIES),
 }
 
 
-def parts_affected_by(commits: str) -> list[str]:
-    """Returns the parts for a range such as `A..B`. One commit `A` means the changes since then, also uncommitted."""
+def paths_changed_by(commits: str) -> list[str]:
+    """Takes a range such as `A..B`. One commit `A` means the changes of tracked files since then."""
     # For `A..B`, git would also list what only A has changed. A moved file affects the folder that it has left, too.
     compared = commits if "..." in commits else commits.replace("..", "...")
     command = ("git", "diff", "--name-only", "--no-renames", "-z", "--end-of-options", compared, "--")
-    paths = subprocess.check_output(command, cwd=ROOT, text=True).split("\0")
-    return [name for name, part in PARTS.items() if any(map(part.is_affected_by, paths))]
+    return subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True).stdout.split("\0")[:-1]
 
 
 def run_part(name: str) -> tuple[bool, str]:
@@ -196,10 +199,10 @@ def main(words: Sequence[str]) -> int:
     if unknown := [name for name in names if name not in PARTS]:
         parser.error(f"there is no part `{unknown[0]}`; choose from {', '.join(PARTS)}")
     if arguments.affected_by is not None:
-        try:
-            names = [name for name in parts_affected_by(arguments.affected_by) if name in names]
-        except subprocess.CalledProcessError:
-            parser.error(f"`{arguments.affected_by}` is no range of commits; write one such as HEAD~3..HEAD")
+        # Otherwise a mistyped or reversed range would pass without a test.
+        if not (paths := paths_changed_by(arguments.affected_by)):
+            parser.error(f"`{arguments.affected_by}` has no changes; write a range such as COMMITS=HEAD~3..HEAD")
+        names = [name for name in names if any(map(PARTS[name].is_affected_by, paths))]
     if arguments.list:
         print(json.dumps(names))
         return 0

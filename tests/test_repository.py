@@ -137,6 +137,7 @@ def test_pyright_resolves_the_imports_of_a_fresh_clone(tmp_path):
         ("scale NODE=cache1 N=5", "not a node"),
         ("down NODE=cache1", "stops all nodes"),
         ("down lock", "stops all nodes"),
+        ("release VERSION=1.2.3 TESTS=skip", "`make rehearsal`"),
         ("start cache1", "Write NODE=cache1"),
         ("start", "`make start NODE=node1`"),
         ("scale GROUP=cache n=5", "`n` in upper case"),

@@ -125,9 +125,10 @@ def test_a_range_of_commits_selects_the_parts_whose_folders_it_changed(tmp_path,
 
     for commits in ("HEAD~2..HEAD~1", "other..HEAD"):
         assert nightly.main(["--affected-by", commits, "--list"]) == 0
-    with pytest.raises(SystemExit, match="2"):
-        nightly.main(["--affected-by", "mian..HEAD"])
+    for commits in ("mian..HEAD", "HEAD..HEAD~1"):
+        with pytest.raises(SystemExit, match="2"):
+            nightly.main(["--affected-by", commits])
 
     printed = capsys.readouterr()
-    assert [*map(json.loads, printed.out.splitlines())] == [[], ["browser", "leases", "memory"]]
-    assert "`mian..HEAD` is no range of commits" in printed.err
+    assert [*map(json.loads, printed.out.splitlines())] == [[], ["browser", "released", "leases", "memory"]]
+    assert "`mian..HEAD` has no changes" in printed.err
