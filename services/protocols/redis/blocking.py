@@ -110,7 +110,7 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
                 reply = await attempt(expects_nothing=not has_time)
             except RedisError as error:
                 # As in Redis, a key that gets another type during the wait does not end it.
-                if error.code != "WRONGTYPE" or waiters.has_supply(demands):
+                if error.prefix != "WRONGTYPE" or waiters.has_supply(demands):
                     raise
                 reply = NO_ARRAY
             if reply is NO_ARRAY and waiter.error is not None:

@@ -63,7 +63,7 @@ def from_api(error: ApiError) -> RedisError:
 
 def code_of(error: RedisError) -> str:
     """Returns the error code for metrics. Unknown codes count as `ERR`, so scripts cannot create new labels."""
-    return error.code if error.code in _KNOWN_CODES else "ERR"
+    return error.prefix if error.prefix in _KNOWN_CODES else "ERR"
 
 
 def syntax_error() -> RedisError:

@@ -22,7 +22,7 @@ class RedisError(Exception):
     """An error reply. The first word of its text is the error code, such as `ERR`."""
 
     @property
-    def code(self) -> str:
+    def prefix(self) -> str:
         return str(self).partition(" ")[0]
 
 
