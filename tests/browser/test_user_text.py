@@ -80,5 +80,6 @@ def test_a_lost_payload_is_not_explained_as_a_failed_disk(page):
     page.goto("/livez")
 
     explain = "async (error) => (await import('/web/page/shared/error_messages.js')).explain(error)"
+    refused = {"reason": error.reason, "message": error.detail, "body": error.facts}
 
-    assert page.evaluate(explain, {"reason": error.reason, "message": error.detail}) == error.detail
+    assert page.evaluate(explain, refused) == error.detail

@@ -66,7 +66,7 @@ async def test_command_continues_if_the_delivering_node_disconnects(tmp_path):
     def give(_: ReceivedRequest) -> ScriptedResponse:
         return given("long") if len(node.of("queue.deq")) == 1 else {"ok": False, "msg_id": None}
 
-    stats = {"exists": True, "ready": 0, "settings": {"paused": False}}
+    stats = {"queue": "q", "exists": True, "ready": 0, "settings": {"paused": False}}
     async with scripted(queue_deq=give, queue_stats=stats) as (_, node):
         go_on = tmp_path / "go on"
         command = ("sh", "-c", f'echo begun; until [ -e "{go_on}" ]; do sleep 0.05; done; echo done')
