@@ -52,6 +52,9 @@ def record() -> None:
 
 
 def slots_in(code: CodeType) -> list[int]:
+    # The compiler generates a function with a branch for each lazy annotation and type alias.
+    if code.co_name == "__annotate__" or code.co_varnames[:1] == (".format",):
+        return []
     own = [slot(code, source, destination) for source, *outcomes in code.co_branches() for destination in outcomes]
     return own + [each for inner in code.co_consts if isinstance(inner, CodeType) for each in slots_in(inner)]
 
