@@ -20,10 +20,11 @@ TIERS = ("main", *MARKS)
 WORKERS_MAX = 10
 #: The `cluster` tests of these folders run on a second worker. One worker would need too long for all of them.
 SECOND_WORKER = ("tests/access/", "tests/browser/", "tests/monitoring/", "tests/packaging/", "tests/released/")
-#: These tests get a worker of their own, which uses the processor time that the waiting tests leave.
-NEVER_WAITING = ("tests/simulation/",)
 #: These modules take the longest. They start early, so that the run does not end with one busy worker.
-SLOWEST = ("test_campaign.py", "test_requests.py", "test_entry_costs.py")
+SLOWEST = (
+    "test_blocked_links.py", "test_campaign.py", "test_logs.py", "test_nothing_is_lost.py", "test_scaling.py",
+    "test_scarce_space.py", "test_sick_nodes.py", "test_stored.py",
+)  # fmt: skip
 
 _MODULE_MARKS = re.compile(r"^pytestmark = (.*(?:\n .*)*)", re.MULTILINE)
 
@@ -86,8 +87,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         group = str(item.path)
         if item.get_closest_marker("cluster"):
             group = "more clusters" if item.nodeid.startswith(SECOND_WORKER) else "clusters"
-        elif tier == "long" and item.nodeid.startswith(NEVER_WAITING):
-            group = "simulations"
         item.add_marker(pytest.mark.xdist_group(group))
 
 
