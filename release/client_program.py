@@ -17,7 +17,7 @@ def main(address: str) -> None:
         queue = client.queue(name)
         queue.send("hello")
         # This schedule needs the node's time zone data and its parser for cron expressions.
-        queue.schedule("yearly", payload="never", cron="0 8 29 2 *", zone="Asia/Jakarta")
+        queue.schedule(name, payload="never", cron="0 8 29 2 *", zone="Asia/Jakarta")
         queue.schedule("often", payload="tick", every=1)
         for payload in ("hello", "tick"):
             message = queue.take(wait=30)

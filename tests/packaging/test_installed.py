@@ -260,7 +260,9 @@ def test_the_gitignore_of_an_enclosing_project_drops_no_file(clone, wheels, tmp_
 
 def test_the_installed_packages_pass_the_checks_of_a_release(cluster, clone, library, both):
     check_nodes(cluster, clone, version_of(clone))
-    check_client(cluster, library, version_of(clone))
+    # A release also checks several environments on one cluster.
+    for environment in (library, both):
+        check_client(cluster, environment, version_of(clone))
     assert "aiohttp" in [each.name for each in dependencies_in(both)]
 
 
