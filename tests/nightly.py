@@ -135,7 +135,8 @@ PARTS: dict[str, Part] = {
     ),
     "space-seeds": Part(
         [module("tests.simulation --space --seed 2 --seeds 241")],
-        "raft/storage raft/snapshots raft/payloads services/base services/queue/storage tests/simulation/space",
+        "raft/storage raft/snapshots raft/payloads services/base services/queue/replicated/persistence "
+        "services/queue/replicated/storage services/queue/replicated/indexes tests/simulation/space",
     ),
     "health-seeds": Part(
         [module("tests.simulation --health --seed 3 --seeds 250")],

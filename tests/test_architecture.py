@@ -37,8 +37,24 @@ LAYERS = (
     ("raft",),
     ("common",),
 )
-#: The subfolders of these services divide them by feature, and import each other. Their modules have no cycle.
-DIVIDED_BY_FEATURE = ("services.queue", "services.cache")
+#: The same for the modules and folders of a service. "*" stands for all that are not listed.
+SERVICE_LAYERS = {
+    "services.lock": ("*", "local", "answers", "replicated"),
+    "services.cache": ("*", "local", "replica", "replicated", "databases"),
+    "services.queue": ("service", "api", "local", "replica", "replicated"),
+    "services.queue.replicated": (
+        "machine",
+        "handlers persistence",
+        "features",
+        "inspection moves schedules sweeps",
+        "life_cycle",
+        "admission",
+        "storage",
+        "delivery",
+        "indexes",
+        "model",
+    ),
+}
 
 #: The only imports that the Raft core may use: no clock, socket, file, task or logger. `msgspec` is allowed because
 #: each write creates a dozen objects, and its structs are much cheaper than dataclasses.
@@ -302,7 +318,7 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
             **{
                 f"services.{service}.{part}": (f"services.{service}", "services.operations", "services.compat")
                 for service in SERVICES
-                for part in ("replicated.machine", "operations")
+                for part in ("replicated.machine", "api.operations" if service == "queue" else "operations")
             },
         }.items()
     },
@@ -340,7 +356,7 @@ def test_the_folders_have_no_import_cycle():
         for used in {*map(module_of, names(module))} - {""}:
             ours, theirs = module.split("."), used.split(".")
             depth = sum(ours[:end] == theirs[:end] for end in range(1, min(len(ours), len(theirs)) + 1))
-            if depth < min(len(ours), len(theirs)) and ".".join(ours[:depth]) not in DIVIDED_BY_FEATURE:
+            if depth < min(len(ours), len(theirs)):
                 graph[".".join(ours[: depth + 1])].add(".".join(theirs[: depth + 1]))
 
     assert "services.protocols.http" in graph["services.protocols.sqs"]
@@ -355,16 +371,14 @@ def test_no_folder_of_the_queue_service_has_more_than_20_modules():
 
 def test_the_indexes_of_delivery_are_private():
     """Then only that package can decide whether a message may be delivered."""
-    package, owner_of_fields = "services.queue.delivery", "services.queue.replicated.state"
-    public = [
-        f"{package}.{each}"
-        for each in ("dequeuing", "dispatcher", "group_views", "moving", "queue_sets", "records", "views")
-    ]
-    outside = modules_in("services", but=(package, owner_of_fields))
-    private = re.compile(r"(queue|queues\[.*\])\.(lanes|groups|scopes)|dispatcher\.(limiter|group_turns|turns)")
+    package, indexes = "services.queue.replicated.delivery", "services.queue.replicated.indexes"
+    public = [f"{package}.{each}" for each in ("dispatcher", "group_views", "moving", "records", "views")]
+    hidden = [package, *(f"{indexes}.{each}" for each in ("buckets", "fifo", "lanes", "message_groups", "scopes"))]
+    outside = modules_in("services", but=(package, indexes))
+    private = re.compile(r"(queue|queues\[.*\])\.(lanes|groups|scopes)|dispatcher\.(limiter|group_turns|turns|store)")
     users = [module for module in outside if any(within(name, "services.queue") for name in (module, *names(module)))]
 
-    assert offenders(outside, lambda name: within(name, package) and not within(name, *public)) == {}
+    assert offenders(outside, lambda name: within(name, *hidden) and not within(name, *public)) == {}
     assert [
         f"{module}:{node.lineno}"
         for module, node in walk(users)
@@ -400,6 +414,50 @@ def test_a_package_imports_only_lower_layers(package):
 
     assert modules_in(package)
     assert offenders(modules_in(package), lambda name: is_ours(name) and not within(name, *allowed)) == {}
+
+
+def is_above(name: str, importer: str) -> bool:
+    """Returns whether the name is in another part of the importer's service, which is not in a lower layer."""
+    for package, layers in SERVICE_LAYERS.items():
+        if importer != package and within(importer, package) and within(module_of(name), package):
+            depths = {part: depth for depth, layer in enumerate(layers) for part in layer.split()}
+            ours, theirs = (each.removeprefix(f"{package}.").split(".")[0] for each in (importer, module_of(name)))
+            assert "*" in depths or ours in depths, f"add `{ours}` to the SERVICE_LAYERS of {package}"
+            ours, theirs = (each if each in depths else "*" for each in (ours, theirs))
+            if module_of(name) != package and ours != theirs and depths.get(theirs, 0) <= depths[ours]:
+                return True
+    return False
+
+
+def test_a_part_of_a_service_imports_only_lower_layers():
+    used = [(module, name) for module in modules_in(*SERVICE_LAYERS) for name in names(module)]
+
+    assert [(module, name) for module, name in used if is_above(name, module)] == []
+    assert [package for package in SERVICE_LAYERS if names(package)] == []
+
+
+@pytest.mark.parametrize(
+    ("importer", "imported"),
+    [
+        ("queue.replicated.storage.store", "queue.replicated.moves.state"),
+        ("queue.replicated.moves.apply", "queue.replicated.sweeps.steps"),
+        ("queue.replicated.machine", "queue.local.parts"),
+        ("queue.local.leader.moves", "queue.api.answers"),
+        ("cache.local.lines", "cache.answers"),
+    ],
+)
+def test_an_upward_import_for_the_type_checker_is_detected(importer, imported):
+    (name,) = names_in(ast.parse(f"if TYPE_CHECKING:\n    from mufakat_server.services.{imported} import Name"))
+
+    assert is_above(name, f"services.{importer}")
+
+
+def test_a_message_leaves_the_store_at_one_place():
+    """A rule for the end of a message is then written once."""
+    calls = [(module, node) for module, node in walk(modules_in("services")) if isinstance(node, ast.Call)]
+    removing = [module for module, call in calls if ast.unparse(call.func).endswith(".messages.remove")]
+
+    assert removing == ["services.queue.replicated.storage.store"]
 
 
 def test_every_module_belongs_to_a_layer():
@@ -664,7 +722,7 @@ TEXT = re.compile(
 READERS_OF_TEXTS = {
     "mufakat._connection.old_sentences": "nodes of 0.5.0",
     "services.lock.operations": "results that a log version has frozen",
-    "services.queue.admission.capacity": "results that a log version has frozen",
+    "services.queue.replicated.admission.capacity": "results that a log version has frozen",
     "common.net.parse_errors": "msgspec and aiohttp",
     "services.protocols.http.large_requests": "msgspec",
     "services.protocols.sqs.errors": "msgspec",

@@ -11,7 +11,7 @@ from bench.calls import SETTLED_SECONDS, Client, count
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Enqueue
 from mufakat_server.services.simulation.world import mufakat_world
 
 #: Number of existing locks, queues or keys in the large case.

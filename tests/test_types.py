@@ -32,7 +32,7 @@ def errors(tmp_path_factory) -> list[str]:
     """Runs mypy once, on copies of the operations that have all mistakes."""
     folder, shadows, files = tmp_path_factory.mktemp("types"), [], []
     for service in ("lock", "queue", "cache"):
-        path = f"mufakat_server/services/{service}/operations.py"
+        path = f"mufakat_server/services/{service}/{'api/' * (service == 'queue')}operations.py"
         source = (ROOT / path).read_text("utf-8")
         for _, correct, misspelled in (each for each in MISTAKES.values() if each[0] == service):
             assert source.count(correct) == 1, correct

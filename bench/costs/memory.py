@@ -23,7 +23,7 @@ from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Enqueue
 
 OBJECTS = 200_000
 SIZE_BYTES = 100

@@ -28,9 +28,9 @@ from mufakat_server.raft.storage.disk_queue import DiskQueue
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
-from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch
-from mufakat_server.services.queue.replicated.limits import BATCH_MAX
 from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.replicated.model.commands import Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.model.limits import BATCH_MAX
 
 STALL_MS_MAX = 50.0
 PAYLOAD = b"x" * 100

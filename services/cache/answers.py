@@ -14,13 +14,13 @@ from mufakat_server.common.json import encode
 from mufakat_server.services.base.api.answers import Answer, NotDone
 from mufakat_server.services.base.api.call import Call
 
-from .layouts import is_placeholder, json_of
 from .local.change_feed import GapReason
 from .local.coherence import Coherence
 from .local.lines import LocalLine
 from .local.parts import local_cache
 from .replicated.collection import Collection
 from .replicated.directory import State
+from .replicated.layouts import is_placeholder, json_of
 from .replicated.line import Line
 
 #: A response with more bytes of keys and values is sent in slices.

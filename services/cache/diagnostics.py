@@ -19,8 +19,8 @@ from mufakat_server.services.base.node.slow_commands import SlowCommand
 
 from . import GROUP
 from .databases import stored_prefixes
-from .layouts import type_of
 from .line_listing import current_store
+from .replicated.layouts import type_of
 from .replicated.machine import CacheMachine
 
 #: A request ends with the batch that reaches this number of keys. The client continues with the cursor.

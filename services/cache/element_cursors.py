@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from mufakat_server.common.api_error import bad_request
 
-from .layouts import LIST
 from .replicated.collection import Collection
+from .replicated.layouts import LIST
 
 PREFIX_BYTES_MAX = 256
 PATTERN = rf"^[a-z]{{1,6}}\.([0-9a-f]{{2}}){{0,{PREFIX_BYTES_MAX}}}\.-?[0-9]{{1,10}}\.[0-9]{{1,10}}\.[0-9]{{1,10}}$"

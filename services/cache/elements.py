@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from . import layouts
 from .answers import Element, Elements
 from .bodies import ElementsQuery
 from .element_cursors import Cursor, cursor_at, parse_cursor, position_of
+from .replicated import layouts
 from .replicated.collection import Collection
 
 #: Maximum size of the strings of one page, before JSON encoding. Each requested element gets an equal share.

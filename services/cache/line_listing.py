@@ -25,11 +25,11 @@ from . import GROUP
 from .answers import LARGE_ANSWER_BYTES, LineShown, Listed, NoLine, Row
 from .bodies import LinesQuery
 from .databases import ESCAPE, key_in, stored_prefixes
-from .layouts import is_placeholder, json_of, type_of
 from .local.invalidations import pending_of
 from .reading import wait_settled
 from .replica import replica_of
 from .replicated.eviction_policies import COPY_CATEGORIES
+from .replicated.layouts import is_placeholder, json_of, type_of
 from .replicated.line import Line
 from .replicated.machine import CacheMachine
 from .replicated.store import LineStore

@@ -27,7 +27,6 @@ from .bodies import ONE_KEY, keys_in
 from .element_cursors import check_cursor
 from .elements import elements_of
 from .eviction_settings import watch_evictions
-from .layouts import BITMAP
 from .line_listing import line_of, page_of
 from .local.change_feed import Changes
 from .local.coherence import Coherence
@@ -45,6 +44,7 @@ from .reading import find, find_values, read_many, read_one, read_rows, read_val
 from .replica import CacheReplica
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from .replicated.expiry_and_invalidation import INVALIDATED_TOPIC
+from .replicated.layouts import BITMAP
 from .replicated.line import Invalidated as InvalidatedLines
 from .replicated.machine import CacheMachine
 from .replicated.results import ConditionalWriteResult

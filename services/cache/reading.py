@@ -29,13 +29,13 @@ from mufakat_server.services.base.replicated.command import Command, ResultT
 
 from .answers import LARGE_ANSWER_BYTES, Found, Item, hit_of, item_of, with_value
 from .bodies import ReadBody, key_of, lease_ms_of
-from .layouts import json_of
 from .local.coherence import Coherence
 from .local.lines import LocalLine
 from .local.parts import local_cache
 from .replica import replica_of
 from .replicated.collection import Collection
 from .replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
+from .replicated.layouts import json_of
 from .replicated.line import Line
 from .replicated.machine import CacheMachine
 from .replicated.results import ReadResult

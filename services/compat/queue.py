@@ -18,21 +18,18 @@ import msgspec
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
-from mufakat_server.services.queue.admission.capacity import Capacity, Wanted, quota
-from mufakat_server.services.queue.replicated import commands, life_cycle
-from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, MESSAGE_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.admission.capacity import Capacity, Wanted
+from mufakat_server.services.queue.replicated.features import Features
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
+from mufakat_server.services.queue.replicated.life_cycle import transitions
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.replicated.messages import DEAD, ENDLESS_MS, Message
-from mufakat_server.services.queue.replicated.results import (
-    DequeueResult,
-    EnqueueBatchResult,
-    EnqueueResult,
-    ErrorResult,
-    Limit,
-)
-from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.queue.storage import snapshots
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.limits import FORGET_EVERY_MS, MESSAGE_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.model.messages import DEAD, ENDLESS_MS, Message
+from mufakat_server.services.queue.replicated.model.results import DequeueResult, ErrorResult, Limit, quota
+from mufakat_server.services.queue.replicated.model.settings import QueueSettings
+from mufakat_server.services.queue.replicated.persistence import snapshots
+from mufakat_server.services.queue.replicated.storage.store import QueueStore
 
 from .conversion import Conversion
 
@@ -59,7 +56,7 @@ PLAIN = QueueSettings(
     dead_ttl_ms=0,
 )
 
-MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "payloads", "store"))
+MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "features", "limits", "payloads", "store"))
 #: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
 STORE = Conversion(
     moved=("bytes", "calendar", "dead_bytes", "large_bytes", "messages", "next_id", "next_receipt", "time_ms"),
@@ -78,17 +75,16 @@ STORE = Conversion(
         "by_source",
         "bytes_by_source",
         "consumers",
+        "cutoffs",
         "dates",
         "dedup_bytes",
         "garbage",
         "has_more_idle",
         "label_bytes",
         "last_stamp",
-        "moves",
+        "leftovers",
         "popped",
         "queues_due",
-        "schedules",
-        "sweeps",
     ),
 )
 QUEUE = Conversion(
@@ -106,7 +102,19 @@ QUEUE = Conversion(
         "settings",
     ),
     replaced=("empty_since_ms", "name"),
-    unused=("by_group", "dedup", "due_ms", "groups", "held_up", "move_scope", "running", "scopes", "snoozes", "turn"),
+    unused=(
+        "by_group",
+        "dedup",
+        "drain",
+        "due_ms",
+        "groups",
+        "held_up",
+        "running",
+        "scopes",
+        "snoozes",
+        "turn",
+        "watchers",
+    ),
 )
 
 
@@ -160,11 +168,11 @@ class Version0QueueMachine(QueueMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self._use(Version0Store())
+        self._use(store := Version0Store(), Features(store))
 
     def apply(self, context: ApplyContext, command: Command) -> CommandResult:
         self.advance(context)
-        result = self._handlers[type(command)](context, command)
+        result = self._handlers[type(command)](context, self._with_queue_ttl(command))
         self.store.changed_queues.clear()
         self.store.dispatcher.finish(context)
         return result
@@ -176,7 +184,7 @@ class Version0QueueMachine(QueueMachine):
             message_id = store.calendar.pop_due(context.time_ms)
             if message_id is None:
                 break
-            life_cycle.on_due(store, context, message_id)
+            transitions.on_due(store, context, message_id)
             context.spend(1)
         store.dispatcher.finish(context)
         store.changed_queues.clear()
@@ -191,16 +199,19 @@ class Version0QueueMachine(QueueMachine):
     def repeat(self, context: ApplyContext, command: Command, kept: DequeueResult) -> DequeueResult:
         return kept
 
-    def _enqueue(self, context: ApplyContext, command: commands.Enqueue) -> EnqueueResult:
-        ttl_ms = command.ttl_ms or self._ttl_ms(command.queue)
-        return super()._enqueue(context, msgspec.structs.replace(command, ttl_ms=ttl_ms) if ttl_ms else command)
-
-    def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> EnqueueBatchResult:
-        stamped = tuple(
-            (name, payload, priority, delay_ms, ttl_ms or self._ttl_ms(name))
-            for name, payload, priority, delay_ms, ttl_ms in command.messages
-        )
-        return super()._enqueue_batch(context, commands.EnqueueBatch(stamped))
+    def _with_queue_ttl(self, command: Command) -> Command:
+        """Returns the command, with the `message_ttl` of their queues in its new messages."""
+        match command:
+            case commands.Enqueue(ttl_ms=0) if ttl_ms := self._ttl_ms(command.queue):
+                return msgspec.structs.replace(command, ttl_ms=ttl_ms)
+            case commands.EnqueueBatch():
+                return commands.EnqueueBatch(
+                    tuple(
+                        (name, payload, priority, delay_ms, ttl_ms or self._ttl_ms(name))
+                        for name, payload, priority, delay_ms, ttl_ms in command.messages
+                    )
+                )
+        return command
 
     def _ttl_ms(self, name: str) -> int:
         queue = self.store.queues.get(name)
@@ -208,15 +219,16 @@ class Version0QueueMachine(QueueMachine):
 
     def snapshot(self, version: int = 0) -> Iterator[Record]:
         """Returns records that release `fc3f489` can read, without the newer settings and counters."""
-        return map(_to_version0, snapshots.records_of(self.store))
+        return map(_to_version0, snapshots.records_of(self.store, self.features))
 
     def restore(self, records: Iterable[list[Any]]) -> None:
         store = Version0Store()
-        snapshots.read_into(store, map(_from_version0, records))
+        features = Features(store)
+        snapshots.read_into(store, features, map(_from_version0, records))
         for name, queue in store.queues.items():
             store.queues[name] = _changed_into(Version0Queue, queue)
         store.changed_queues.clear()
-        self._use(store)
+        self._use(store, features)
 
     # Upgrade
 
@@ -237,7 +249,7 @@ class Version0QueueMachine(QueueMachine):
         _keep_endless(store)
         bytes_max = max(BYTES_MAX + MESSAGE_OVERHEAD_BYTES * len(store.messages), 2 * store.dead_bytes)
         to.limits.set((("bytes_max", bytes_max), ("dead_bytes_max", bytes_max // 2)))
-        to.take_over(store)
+        to.take_over(store, Features(store))
 
 
 def _to_version0(record: Record) -> Record:

@@ -27,8 +27,7 @@ from mufakat_server.services.lock.local.recent_deadlocks import REMEMBERED_MAX
 from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
 from mufakat_server.services.queue.local import waiting
 from mufakat_server.services.queue.local.parts import local_queues
-from mufakat_server.services.queue.moves.state import MOVES_MAX, MOVES_PER_QUEUE_MAX
-from mufakat_server.services.queue.replicated.limits import (
+from mufakat_server.services.queue.replicated.model.limits import (
     CONSUMERS_MAX,
     EXCEPTION_BYTES_MAX,
     LABEL_BYTES_MAX,
@@ -36,8 +35,9 @@ from mufakat_server.services.queue.replicated.limits import (
     LISTS_BYTES_MAX,
     QUEUES_PER_LIST_MAX,
 )
-from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX
-from mufakat_server.services.queue.sweeps.state import SWEEPS_MAX
+from mufakat_server.services.queue.replicated.moves.state import MOVES_MAX, MOVES_PER_QUEUE_MAX
+from mufakat_server.services.queue.replicated.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX
+from mufakat_server.services.queue.replicated.sweeps.state import SWEEPS_MAX
 
 
 class FixedLimit(NamedTuple):
@@ -96,10 +96,12 @@ _LOCK = (
 )
 
 _QUEUE = (
-    FixedLimit("schedules_max", SCHEDULES_MAX, "rejects", "Schedules.", lambda machine: len(machine.store.schedules)),
+    FixedLimit(
+        "schedules_max", SCHEDULES_MAX, "rejects", "Schedules.", lambda machine: len(machine.features.schedules)
+    ),
     FixedLimit(
         "schedule_bytes_max", SCHEDULES_BYTES_MAX, "rejects",
-        "Bytes of all schedules and their messages.", lambda machine: machine.store.schedules.bytes,
+        "Bytes of all schedules and their messages.", lambda machine: machine.features.schedules.bytes,
     ),
     FixedLimit(
         "label_bytes_max", LABEL_BYTES_MAX, "rejects",
@@ -114,13 +116,13 @@ _QUEUE = (
     FixedLimit(
         "moves_max", MOVES_MAX, "rejects",
         "Running moves. Finished moves are listed while there is space.",
-        lambda machine: len([*machine.store.moves.running()]),
+        lambda machine: len([*machine.features.moves.running()]),
     ),
     FixedLimit("moves_per_queue_max", MOVES_PER_QUEUE_MAX, "evicts", "Moves that are listed for one queue."),
     FixedLimit(
         "sweeps_max", SWEEPS_MAX, "rejects",
         "Running purges, redrives and deletes. The same number of finished ones is remembered.",
-        lambda machine: len(machine.store.sweeps.running),
+        lambda machine: len(machine.features.sweeps.running),
     ),
     FixedLimit(
         "consumers_max", CONSUMERS_MAX, "forgets",

@@ -17,7 +17,7 @@ from mufakat_server.services.base.node.operator_state import LostMessage, Payloa
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.queue import GROUP
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.replicated.messages import DEAD
+from mufakat_server.services.queue.replicated.model.messages import DEAD
 
 #: Maximum number of messages in `lost`. One request can cancel as many.
 LOST_SHOWN_MAX = 1_000

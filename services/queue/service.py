@@ -8,24 +8,22 @@ from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 
-from . import GROUP, operations
-from .inspection import queries
-from .local.dates import report_dates
+from . import GROUP
+from .api import moves, operations, schedules, sweeps
 from .local.history import QueueHistory
 from .local.largest_queues import LargestQueues
+from .local.leader.dates import report_dates
+from .local.leader.moves import carry_out_moves
+from .local.leader.schedules import run_schedules
+from .local.leader.sweeps import finish_sweeps
 from .local.loading import FORGET_MS, PayloadLoader
 from .local.metrics import Deliveries, QueueMetrics, dead_fullness, fullness
 from .local.parts import LocalQueues
 from .local.requeuing import AbandonedDeliveries, UndeliveredMessages
 from .local.waiting import WaitLists
-from .moves import operations as moves
-from .moves.runner import carry_out_moves
 from .replica import QueueReplica, store_of
+from .replicated.inspection import queries
 from .replicated.machine import QueueMachine
-from .schedules import operations as schedules
-from .schedules.runner import run_schedules
-from .sweeps import operations as sweeps
-from .sweeps.runner import finish_sweeps
 
 #: In the order of the API reference.
 OPERATIONS = (*operations.queue, *schedules.queue, *moves.queue, *sweeps.queue)

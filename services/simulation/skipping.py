@@ -18,8 +18,8 @@ from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.replica import Replica
-from mufakat_server.services.queue.moves.apply import is_blocked
-from mufakat_server.services.queue.replica import store_of
+from mufakat_server.services.queue.replica import features_of, store_of
+from mufakat_server.services.queue.replicated.moves.apply import is_blocked
 
 from .loop import Timer
 
@@ -133,11 +133,11 @@ class Skipping:
                 continue
             replica: Replica[Any] = context.nodes["queue"]
             if replica.leads:
-                store = store_of(replica)
-                if store.sweeps.running or not all(is_blocked(store, each) for each in store.moves.running()):
+                store, features = store_of(replica), features_of(replica)
+                if features.sweeps.running or not all(is_blocked(store, each) for each in features.moves.running()):
                     yield self._loop.now_us
                 dated = store.dates.first()
-                for next_ms in (store.schedules.next_ms(), None if dated is None else dated[0]):
+                for next_ms in (features.schedules.next_ms(), None if dated is None else dated[0]):
                     if next_ms is not None:
                         yield self._loop.now_us + next_ms * 1000 - context.host_state.wall_clock.now_us()
 

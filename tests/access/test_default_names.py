@@ -10,7 +10,7 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.key_archive import KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Enqueue
 from tests.access.teams import OLD, TWIN, A, B, Teams, headers, replayed, serving_teams
 from tests.services.log import Log
 

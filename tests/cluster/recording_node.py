@@ -6,8 +6,8 @@ import sys
 import time
 from pathlib import Path
 
-from mufakat_server.services.queue.delivery.dispatcher import Dispatcher
-from mufakat_server.services.queue.replicated.messages import IN_FLIGHT
+from mufakat_server.services.queue.replicated.delivery.dispatcher import Dispatcher
+from mufakat_server.services.queue.replicated.model.messages import IN_FLIGHT
 
 #: A file beside the data directory. A line has +1 or -1, the entry's time in ms, `time.monotonic()`, queue and group.
 FILE = "deliveries"

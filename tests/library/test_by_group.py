@@ -6,7 +6,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat_server.services.queue.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps import steps
 from tests.library.queue_tools import simulated
 
 CHANGES = {

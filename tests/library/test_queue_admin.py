@@ -7,8 +7,8 @@ import pytest
 import mufakat
 import mufakat.sync
 from mufakat_cli.queue import admin
-from mufakat_server.services.queue.moves import runner
-from mufakat_server.services.queue.sweeps import steps
+from mufakat_server.services.queue.local.leader import moves
+from mufakat_server.services.queue.replicated.sweeps import steps
 from tests.library.queue_tools import replicated, simulated
 
 
@@ -58,8 +58,8 @@ async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, mon
 @pytest.mark.long
 @simulated
 async def test_blocked_move_proposes_nothing_until_its_group_is_free(cluster, mk, monkeypatch):
-    proposed, propose = [], runner.propose
-    monkeypatch.setattr(runner, "propose", lambda node, command: proposed.append(command) or propose(node, command))
+    proposed, propose = [], moves.propose
+    monkeypatch.setattr(moves, "propose", lambda node, command: proposed.append(command) or propose(node, command))
     letters, jobs = mk.queue("letters"), mk.queue("jobs")
     await letters.send_many(range(3), group="g")
     held = await letters.take()

@@ -13,7 +13,7 @@ from mufakat_server.raft.storage.payloads import Payloads
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE, RaiseVersion
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Enqueue
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.payloads import payloads_of
 from tests.services.disks import MEMBERS, TERM, applied

@@ -11,7 +11,7 @@ from mufakat_server.services.cache.replicated.commands import Fill, Incr, Put
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.operations.maintenance import hash_of
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue, EnqueueBatch
 
 #: A command history. Each item is (cluster time, command, idempotency key).
 Life = list[tuple[int, Any, str | None]]

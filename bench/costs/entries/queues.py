@@ -8,10 +8,8 @@ from msgspec.structs import replace
 from bench.costs.entries.case import Case, Group, Ready
 from mufakat_server.raft.requests.proposals import SHARING_MAX
 from mufakat_server.services.base.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.moves.apply import WALKED_PER_ENTRY_MAX
-from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     AckBatch,
     AckThen,
@@ -36,10 +34,16 @@ from mufakat_server.services.queue.replicated.commands import (
     Reject,
     ReportDisk,
 )
-from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX, QUEUES_PER_LIST_MAX
-from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
+from mufakat_server.services.queue.replicated.model.limits import (
+    BATCH_MAX,
+    DEDUP_HOLDERS_CHECKED_MAX,
+    QUEUES_PER_LIST_MAX,
+)
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
+from mufakat_server.services.queue.replicated.moves.apply import WALKED_PER_ENTRY_MAX
+from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
 
 #: Messages per queue. This exceeds the work limit of one entry, so a larger queue would cost no more.
 MANY = 5_000
@@ -48,7 +52,7 @@ DAY_MS = 1440 * MINUTE_MS
 #: A Unix time in milliseconds.
 DATE_MS = 1_797_796_800_000
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
-#: Messages that one step takes over all moves (`services.queue.moves.runner.COUNT_MAX`).
+#: Messages that one step takes over all moves (`services.queue.local.leader.moves.COUNT_MAX`).
 MOVED = 250
 
 

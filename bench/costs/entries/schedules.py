@@ -3,12 +3,18 @@
 from msgspec.structs import replace
 
 from bench.costs.entries.case import Case, Group, Ready
-from mufakat_server.services.queue.replicated.commands import Configure
+from mufakat_server.services.queue.local.due_times import SharedTimes
+from mufakat_server.services.queue.local.leader.schedules import (
+    FIRED_MAX,
+    MESSAGES_MAX,
+    RETRY_MS,
+    due_firings,
+    headers_of,
+)
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.schedules.commands import Fire, Schedule, Unschedule
-from mufakat_server.services.queue.schedules.due_times import SharedTimes
-from mufakat_server.services.queue.schedules.runner import FIRED_MAX, MESSAGES_MAX, RETRY_MS, due_firings, headers_of
-from mufakat_server.services.queue.schedules.state import SCHEDULES_MAX
+from mufakat_server.services.queue.replicated.model.commands import Configure
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule, Unschedule
+from mufakat_server.services.queue.replicated.schedules.state import SCHEDULES_MAX
 
 #: Monday, 2026-12-21T06:30:00Z
 NOW_MS = 1_797_834_600_000
@@ -35,8 +41,8 @@ def firing(group: Group) -> Ready:
     """Builds the first `Fire` command that a leader proposes when all schedules are due."""
     now_ms, machine = NOW_MS + MINUTE_MS, group.machine.inner
     assert isinstance(machine, QueueMachine)
-    firings = tuple(due_firings(machine.store.schedules.due(now_ms), now_ms, now_ms, SharedTimes()))
-    headers = headers_of(machine.store.schedules.due(now_ms), firings)
+    firings = tuple(due_firings(machine.features.schedules.due(now_ms), now_ms, now_ms, SharedTimes()))
+    headers = headers_of(machine.features.schedules.due(now_ms), firings)
     return Ready(group, (Fire(firings, now_ms + RETRY_MS, headers),))
 
 

@@ -2,7 +2,7 @@
 
 A collection is an immutable sequence of elements. An element is a pair of byte strings: a key and a value. The only
 change is `splice`, which replaces a range of positions and returns a new collection. So the state machine needs no
-knowledge of Redis's commands. `services.cache.layouts` defines the elements of each type.
+knowledge of Redis's commands. `services.cache.replicated.layouts` defines the elements of each type.
 
 The sequence is a B+ tree. A change copies only the path from the root to a leaf, and shares all other nodes with the
 old tree. So keeping an old collection, for a snapshot, a rename or an undo, needs no copy.

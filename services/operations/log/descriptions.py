@@ -21,7 +21,7 @@ from mufakat_server.services.base.replicated.subjects import printable
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.sweeps.commands import StartSweep
+from mufakat_server.services.queue.replicated.sweeps.commands import StartSweep
 
 DESCRIPTION_LENGTH_MAX = 200
 #: Maximum number of items that are read from a list of names, or from a batch.

@@ -12,9 +12,9 @@ from math import ceil
 from typing import Any
 
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.layouts import SORTED_SET
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.cache.replicated.layouts import SORTED_SET
 
 from .client_state.waiters import Demand, Wait
 from .parts import local_redis

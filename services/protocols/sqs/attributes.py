@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from mufakat_server.services.queue.admission.arrivals import FIFO
-from mufakat_server.services.queue.replicated.commands import Configure
-from mufakat_server.services.queue.replicated.limits import SQS_RETENTION_MS
-from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
+from mufakat_server.services.queue.replicated.life_cycle.arrivals import FIFO
+from mufakat_server.services.queue.replicated.model.commands import Configure
+from mufakat_server.services.queue.replicated.model.limits import SQS_RETENTION_MS
 
 from .addresses import arn_of
 from .errors import SHOWN_MAX, SqsError

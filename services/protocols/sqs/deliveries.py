@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from mufakat_server.services.base.api.answers import check
-from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.replicated.commands import AckBatch, Cancel, Extend, Nack
-from mufakat_server.services.queue.replicated.results import DeliveryResult
-from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
+from mufakat_server.services.queue.replicated.life_cycle.arrivals import FIFO
+from mufakat_server.services.queue.replicated.model.commands import AckBatch, Cancel, Extend, Nack
+from mufakat_server.services.queue.replicated.model.results import DeliveryResult
 
 from . import shapes
 from .batches import check_batch, failed_entry, read_entries, visibility_ms_of

@@ -1,6 +1,6 @@
 """Reads a queue's labels (key-value metadata). Labels that start with `sqs/` are SQS attributes; others are tags."""
 
-from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
 
 LABEL_PREFIX = "sqs/"
 

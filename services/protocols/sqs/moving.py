@@ -3,11 +3,11 @@
 from collections.abc import Mapping
 
 from mufakat_server.services.base.api.answers import check
-from mufakat_server.services.queue.admission.arrivals import FIFO
-from mufakat_server.services.queue.bodies import message_id_of
-from mufakat_server.services.queue.moves.commands import CancelMove, Move
-from mufakat_server.services.queue.moves.state import FailureReason, MoveRecord
-from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.api.bodies import message_id_of
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
+from mufakat_server.services.queue.replicated.life_cycle.arrivals import FIFO
+from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move
+from mufakat_server.services.queue.replicated.moves.state import FailureReason, MoveRecord
 
 from . import shapes
 from .addresses import arn_of, queue_of_arn
@@ -69,8 +69,8 @@ async def list_message_move_tasks(
 ) -> shapes.ListMessageMoveTasksResult:
     """Lists tasks, newest first. Returns only one task unless MaxResults is higher."""
     check_count("MaxResults", params.max_results, RESULTS_MAX)
-    store = (await call.linearizable()).store
-    moves = store.moves.of(_named(store.queues, "SourceArn", params.source_arn))
+    machine = await call.linearizable()
+    moves = machine.features.moves.of(_named(machine.store.queues, "SourceArn", params.source_arn))
     return shapes.ListMessageMoveTasksResult(results=[_task_entry(each) for each in moves[: params.max_results or 1]])
 
 

@@ -7,7 +7,7 @@ import json
 import re
 from typing import Any
 
-from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
 
 from . import shapes
 from .addresses import arn_of, queue_of_url

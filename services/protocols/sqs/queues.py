@@ -8,14 +8,14 @@ from msgspec.structs import replace
 from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.queue.admission.arrivals import FIFO
 from mufakat_server.services.queue.local.growth import check_declaration
 from mufakat_server.services.queue.local.retention import configure_audited
+from mufakat_server.services.queue.local.sweeping import run_sweep, wait_old_deletes
 from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.replicated.commands import ChangeDelay, Configure, Delete, Purge
-from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
-from mufakat_server.services.queue.replicated.state import Queue
-from mufakat_server.services.queue.sweeps.runner import run_sweep, wait_old_deletes
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
+from mufakat_server.services.queue.replicated.life_cycle.arrivals import FIFO
+from mufakat_server.services.queue.replicated.model.commands import ChangeDelay, Configure, Delete, Purge
+from mufakat_server.services.queue.replicated.model.messages import DELAYED, IN_FLIGHT, READY
 
 from . import shapes
 from .addresses import queue_of_url, url_of

@@ -10,12 +10,12 @@ from hashlib import sha256
 
 from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown
 from mufakat_server.services.base.api.answers import check
-from mufakat_server.services.queue.admission.arrivals import FIFO
-from mufakat_server.services.queue.delivery.dequeuing import nothing_for
 from mufakat_server.services.queue.local.consuming import consume, consumer_args, count_deliveries
 from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.replicated.commands import Receive
-from mufakat_server.services.queue.replicated.results import DeliveryResult, DequeueResult
+from mufakat_server.services.queue.replicated.life_cycle.arrivals import FIFO
+from mufakat_server.services.queue.replicated.life_cycle.dequeuing import nothing_for
+from mufakat_server.services.queue.replicated.model.commands import Receive
+from mufakat_server.services.queue.replicated.model.results import DeliveryResult, DequeueResult
 
 from . import headers, shapes
 from .addresses import ACCOUNT, arn_of

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from mufakat_server.services.queue.admission.arrivals import FIFO
-from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
+from mufakat_server.services.queue.replicated.life_cycle.arrivals import FIFO
 
 from .addresses import queue_of_arn
 from .errors import invalid_value

@@ -14,13 +14,13 @@ from typing import NamedTuple, TypedDict, cast
 import msgspec
 from msgspec.structs import replace
 
-from mufakat_server.services.queue.admission.arrivals import FIFO
-from mufakat_server.services.queue.delivery.views import has_chosen_limit
 from mufakat_server.services.queue.local.sending import send
-from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch, rows_of
-from mufakat_server.services.queue.replicated.limits import HEADERS_BYTES_MAX
-from mufakat_server.services.queue.replicated.results import EnqueueBatchResult
-from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.delivery.views import has_chosen_limit
+from mufakat_server.services.queue.replicated.indexes.queue import Queue
+from mufakat_server.services.queue.replicated.life_cycle.arrivals import FIFO
+from mufakat_server.services.queue.replicated.model.commands import Enqueue, EnqueueBatch, rows_of
+from mufakat_server.services.queue.replicated.model.limits import HEADERS_BYTES_MAX
+from mufakat_server.services.queue.replicated.model.results import EnqueueBatchResult
 
 from . import headers, shapes
 from .attributes import NUMBERS, number_of

@@ -5,8 +5,8 @@ from typing import Any, NamedTuple, get_type_hints
 
 from mufakat_server.services.base.api.access import check_names
 from mufakat_server.services.base.api.operation import Right
-from mufakat_server.services.queue.bodies import message_id_of
-from mufakat_server.services.queue.ownership import check_messages, check_move
+from mufakat_server.services.queue.api.bodies import message_id_of
+from mufakat_server.services.queue.api.ownership import check_messages, check_move
 
 from . import deliveries, moving, permissions, queues, receiving, sending
 from .addresses import queue_of_arn, queue_of_url

@@ -29,13 +29,13 @@ from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 
-from ..delivery.dequeuing import UNKNOWN_LIST, nothing_for
-from ..delivery.queue_sets import Source
 from ..replica import store_of
-from ..replicated.commands import Dequeue, DequeueFromSet, Nack, Pop, Take, source_of
-from ..replicated.limits import DELIVERY_BYTES_MAX, HEADERS_BYTES_MAX
+from ..replicated.life_cycle.dequeuing import UNKNOWN_LIST, nothing_for
 from ..replicated.machine import QueueMachine
-from ..replicated.results import DeliveryResult, DequeueResult
+from ..replicated.model.commands import Dequeue, DequeueFromSet, Nack, Pop, Take, source_of
+from ..replicated.model.limits import DELIVERY_BYTES_MAX, HEADERS_BYTES_MAX
+from ..replicated.model.queue_sets import Source
+from ..replicated.model.results import DeliveryResult, DequeueResult
 from .connections import ConsumerConnection, connection_of
 from .loading import PayloadLoader, unreadable_error
 from .parts import local_queues

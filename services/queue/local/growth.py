@@ -9,13 +9,13 @@ from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import Command
 
-from ..delivery.views import exception_bytes, is_listed
 from ..replica import store_of
-from ..replicated.commands import Configure, ConfigureGroup, Nack, Reject
-from ..replicated.limits import QUEUE_OVERHEAD_BYTES
+from ..replicated.delivery.views import exception_bytes, is_listed
 from ..replicated.machine import QueueMachine
-from ..replicated.state import labels_bytes, merged
-from ..replicated.store import QueueStore
+from ..replicated.model.commands import Configure, ConfigureGroup, Nack, Reject
+from ..replicated.model.limits import QUEUE_OVERHEAD_BYTES
+from ..replicated.model.settings import labels_bytes, merged
+from ..replicated.storage.store import QueueStore
 from .sending import may_lack_space, shortage
 
 #: While a node lacks space, queues and their labels may use this many bytes in total, and so may schedules. Workers

@@ -17,12 +17,11 @@ from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.payload_refs import Listed, PayloadRef, bytes_of
 from mufakat_server.services.base.api.errors import refused
 
-from ..delivery.queue_sets import QueueSet
-from ..delivery.views import upcoming
-from ..inspection.query_results import MessageResult
 from ..replica import QueueReplica
-from ..replicated.limits import DELIVERY_BYTES_MAX
-from ..replicated.results import DeliveryResult
+from ..replicated.delivery.views import upcoming
+from ..replicated.model.limits import DELIVERY_BYTES_MAX
+from ..replicated.model.queue_sets import QueueSet
+from ..replicated.model.results import DeliveryResult
 
 #: Besides the messages that a request needs, it reads up to this many later messages and bytes of their queue.
 AHEAD_MAX = 256
@@ -108,7 +107,7 @@ class PayloadLoader:
             found |= await self._node.read_payloads([each for each in listed if each[0] not in found])
         return found
 
-    async def complete(self, messages: Sequence[DeliveryResult | MessageResult]) -> list[int]:
+    async def complete(self, messages: Sequence[DeliveryResult]) -> list[int]:
         """Replaces the references in the messages with the payloads. Returns the ids for which that failed."""
         stored = {int(each["msg_id"]): each for each in messages if type(each["payload"]) is PayloadRef}
         found = await self.load([(key, int(each["payload"])) for key, each in stored.items()])

@@ -17,14 +17,14 @@ from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
-from ..admission import dead_letters
-from ..admission.capacity import largest_queue, total_usage
-from ..inspection import queries
 from ..replica import QueueReplica, store_of
-from ..replicated.limits import ROOM_IDLE_MS
+from ..replicated.admission import dead_letters
+from ..replicated.admission.capacity import largest_queue, total_usage
+from ..replicated.indexes.queue import Queue
+from ..replicated.inspection import queries
 from ..replicated.machine import QueueMachine
-from ..replicated.state import Queue
-from ..replicated.store import QueueStore
+from ..replicated.model.limits import ROOM_IDLE_MS
+from ..replicated.storage.store import QueueStore
 from .waiting import WaitLists
 from .worst_queues import NOTABLE_SECONDS, WORST_QUEUES_MAX, WorstQueues, limit_of
 

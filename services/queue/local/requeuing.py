@@ -9,10 +9,10 @@ from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replica import store_of
-from ..replicated.commands import GiveBack, Nack
 from ..replicated.machine import QueueMachine
-from ..replicated.messages import IN_FLIGHT
-from ..replicated.results import DequeueResult
+from ..replicated.model.commands import GiveBack, Nack
+from ..replicated.model.messages import IN_FLIGHT
+from ..replicated.model.results import DequeueResult
 
 #: Maximum number of unacknowledged messages for all subscriptions of one connection.
 UNACKED_MAX = 10_000

@@ -9,24 +9,38 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from heapq import heappop, heappush
 from math import inf
 
+from msgspec import Struct
+
 from mufakat_server.common.shielding import shield
 from mufakat_server.services.base.api.audit import AuditEntry, result_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import CommandResult
 
-from ..answers import Removals
-from ..replicated.commands import Configure
+from ..replicated.indexes.queue import Queue
 from ..replicated.machine import QueueMachine
-from ..replicated.messages import DEAD, IN_FLIGHT, Message
-from ..replicated.state import Queue, QueueSettings
-from ..replicated.store import QueueStore
-from ..sweeps.runner import wait_old_deletes
-from ..sweeps.scope import NO_SCOPE
+from ..replicated.model.commands import Configure
+from ..replicated.model.messages import DEAD, IN_FLIGHT, Message
+from ..replicated.model.settings import QueueSettings
+from ..replicated.storage.cutoffs import NO_CUTOFF
+from ..replicated.storage.store import QueueStore
+from .sweeping import wait_old_deletes
 
 #: Number of messages that are checked before other tasks can run.
 MESSAGES_PER_SLICE = 2_000
 
 _SETTINGS = ("message_ttl_ms", "dead_ttl_ms", "max_dead", "max_dead_bytes")
+
+
+class Removals(Struct):
+    """The effect of new settings on the existing messages. `messages` and `dead` count the messages and the dead
+    letters that are lost immediately. `expiring` counts the others that will expire earlier than before."""
+
+    messages: int = 0
+    dead: int = 0
+    expiring: int = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.messages or self.dead or self.expiring)
 
 
 class Reduction:
@@ -37,7 +51,7 @@ class Reduction:
         self._messages = store.messages.copy()
         self._count = len(queue)
         #: Lower serials are leftovers of a deleted queue with the same name.
-        self._serial_min = store.sweeps.scopes.get(queue.name, NO_SCOPE).deleted
+        self._serial_min = store.cutoffs.get(queue.name, NO_CUTOFF).deleted
         self._now_ms = now_ms
         self._version = version
 

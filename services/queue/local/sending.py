@@ -11,15 +11,15 @@ from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 
-from ..admission import dead_letters
-from ..admission.arrivals import first_with
-from ..admission.capacity import exceeded_total
 from ..replica import store_of
-from ..replicated.commands import AckThen, ReportDisk, Send, messages_of
-from ..replicated.limits import NEARLY_EMPTY_DIVISOR, RESERVE_DIVISOR
+from ..replicated.admission import dead_letters
+from ..replicated.admission.capacity import exceeded_total
+from ..replicated.life_cycle.arrivals import first_with
 from ..replicated.machine import QueueMachine
-from ..replicated.results import SendResult
-from ..replicated.store import QueueStore
+from ..replicated.model.commands import AckThen, ReportDisk, Send, messages_of
+from ..replicated.model.limits import NEARLY_EMPTY_DIVISOR, RESERVE_DIVISOR
+from ..replicated.model.results import SendResult
+from ..replicated.storage.store import QueueStore
 from .dates import dated_commands, with_warning
 from .parts import local_queues
 

@@ -17,11 +17,11 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from ..delivery.queue_sets import Source
 from ..replica import QueueReplica, store_of
-from ..replicated.commands import Dequeue, DequeueFromSet
-from ..replicated.events import DEQUEUED_TOPIC
-from ..replicated.results import DeliveryResult
+from ..replicated.model.commands import Dequeue, DequeueFromSet
+from ..replicated.model.events import DEQUEUED_TOPIC
+from ..replicated.model.queue_sets import Source
+from ..replicated.model.results import DeliveryResult
 
 #: Maximum number of sources whose order of nodes is remembered. A forgotten order costs a few empty dequeues.
 SHARED_SOURCES_MAX = 10_000

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 
-from ..delivery.queue_sets import Source
+from ..replicated.model.queue_sets import Source
 
 
 class Waiter:

@@ -21,11 +21,10 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.base.api.call import Call
 
-from ..answers import Message, messages_of
-from ..delivery.queue_sets import Source
-from ..replicated.commands import Ack, AckBatch, AckThen, Extend, Nack, Reject, Take
 from ..replicated.machine import QueueMachine
-from ..replicated.results import DeliveryResult
+from ..replicated.model.commands import Ack, AckBatch, AckThen, Extend, Nack, Reject, Take
+from ..replicated.model.queue_sets import Source
+from ..replicated.model.results import DeliveryResult
 from .connections import ConsumerConnection, connection_of
 from .consuming import ask, can_send, dequeue_of, receipts_of, wait_ready
 from .parts import local_queues
@@ -57,7 +56,7 @@ def attach_delivery(call: Call[QueueMachine], command: Extend) -> None:
 
 async def subscribe(
     call: Call[QueueMachine], source: Source, visibility_ms: int, consumer: str | None
-) -> AsyncGenerator[list[Message]]:
+) -> AsyncGenerator[list[DeliveryResult]]:
     """Yields batches of messages until the caller disconnects or cancels the subscription. After each batch, the
     caller must wait until the send buffer has drained. A batch is empty if its messages were requeued.
 
@@ -89,7 +88,7 @@ async def subscribe(
                     messages, batch_max = [], 1
                 # A disconnect now requeues the messages through `connection`, so remove the request's own callback.
                 call.undo = None
-            yield messages_of(messages)
+            yield messages
 
 
 async def _take(call: Call[QueueMachine], command: Take) -> list[DeliveryResult]:

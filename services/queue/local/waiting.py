@@ -25,9 +25,9 @@ from mufakat_server.raft.events import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.idempotency import stored_topic
 
-from ..delivery.queue_sets import Source
 from ..replica import QueueReplica, store_of
-from ..replicated.events import READY_TOPIC
+from ..replicated.model.events import READY_TOPIC
+from ..replicated.model.queue_sets import Source
 from .sharing import Sharing
 from .sleepers import ListsByQueue, Waiter, WaitList
 

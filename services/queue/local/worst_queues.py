@@ -20,11 +20,11 @@ from mufakat_server.common.telemetry.metric_families import GaugeFamily
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
 from mufakat_server.common.yielding import in_slices
 
-from ..delivery import views
-from ..delivery.views import LimitName
-from ..inspection import queries
-from ..replicated.state import Queue
-from ..replicated.store import QueueStore
+from ..replicated.delivery import views
+from ..replicated.delivery.views import LimitName
+from ..replicated.indexes.queue import Queue
+from ..replicated.inspection import queries
+from ..replicated.storage.store import QueueStore
 
 #: Maximum number of queues in each metric.
 WORST_QUEUES_MAX = 10
@@ -199,7 +199,7 @@ def limit_of(store: QueueStore, queue: Queue, now_ms: int) -> LimitName | None:
 
     A stuck group of an ordinary queue is a fault of its consumers, which the alerts must not excuse.
     """
-    if not views.may_be_closed(store, queue):
+    if not views.may_be_closed(store.dispatcher, queue):
         return None
     limit = queries.limited_by(store, queue, now_ms)
     return None if limit == "group_concurrency" and not _has_limits(queue) else limit

@@ -1,1 +1,1 @@
-"""The replicated state of the queues: log commands, the state machine and its data structures."""
+"""The state machine of the queues. `docs/internals/design.md` shows the layers of its folders."""

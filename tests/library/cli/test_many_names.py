@@ -13,7 +13,7 @@ from mufakat.testing import simulated_cluster
 from mufakat_cli import top
 from mufakat_cli.commands import DATA
 from mufakat_cli.findings import queues as queue_checks
-from mufakat_server.services.queue import listing
+from mufakat_server.services.queue.api import listing
 from tests.cluster.tools import ask, single_node, wait_raised, wait_until
 
 pytestmark = pytest.mark.long

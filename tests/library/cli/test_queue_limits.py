@@ -14,7 +14,7 @@ from mufakat_cli.output import console
 from mufakat_cli.queue import worker
 from mufakat_cli.queue.limits import in_words, rate_of, rate_text
 from mufakat_cli.queue.sets import find_held_back
-from mufakat_server.services.queue.delivery.views import LimitName
+from mufakat_server.services.queue.replicated.delivery.views import LimitName
 from tests.library.cli.node_answers import findings_of
 from tests.library.scripted import scripted
 

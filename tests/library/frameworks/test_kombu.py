@@ -22,7 +22,7 @@ from kombu.exceptions import OperationalError
 import mufakat.celery
 from mufakat import sync
 from mufakat._adapters.celery import transient
-from mufakat_server.services.queue.replicated.limits import VISIBILITY_MS_MAX
+from mufakat_server.services.queue.replicated.model.limits import VISIBILITY_MS_MAX
 from tests.cluster.tools import wait_until
 from tests.helpers import WITHIN_SECONDS
 from tests.library.brokers import url_of

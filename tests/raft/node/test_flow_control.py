@@ -20,7 +20,7 @@ from mufakat_server.raft.requests.flow_control import (
     NodeQuotas,
 )
 from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Enqueue
 from tests.helpers import eventually
 from tests.raft.node.group import each_turn_until
 from tests.services.queue.server import Queues, queues

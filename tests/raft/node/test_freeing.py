@@ -16,7 +16,7 @@ from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache.replicated.commands import PutMany
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.queue.replicated.commands import EnqueueBatch
+from mufakat_server.services.queue.replicated.model.commands import EnqueueBatch
 
 COMMANDS = {
     "lock": lambda n: Acquire(f"key{n}", f"owner{n}", True, 600_000),

@@ -27,8 +27,8 @@ from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.invalidations import Invalidations
 from mufakat_server.services.cache.replicated.commands import Invalidate, Put, PutMany
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.queue.replicated.commands import EnqueueBatch
 from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.replicated.model.commands import EnqueueBatch
 
 COUNT = 15_000
 #: The work that the last entry of a turn may add: a sweep of a few thousand items, plus the command itself.

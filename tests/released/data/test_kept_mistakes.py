@@ -6,8 +6,8 @@ from mufakat_server.raft.state_machine import VERSION_0, ApplyContext
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
+from mufakat_server.services.queue.replicated.model.commands import Configure, Enqueue, Pop
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
 
 
 @pytest.mark.parametrize(("version", "is_delivered"), [(7, False), (8, True)])

@@ -14,7 +14,7 @@ import pytest
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from mufakat_server.services.simulation.world import World, open_world
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import load_backup, write_group

@@ -10,7 +10,7 @@ from mufakat_server.services.base.replicated.idempotency import (
     result_of,
 )
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.queue.replicated.commands import Enqueue, Pop
+from mufakat_server.services.queue.replicated.model.commands import Enqueue, Pop
 from tests.services.log import Log
 
 LARGEST = b'"' + b"x" * (4 * 1024 * 1024 - 40) + b'"'

@@ -7,7 +7,7 @@ from mufakat_server.services.base.replicated.idempotency import ARCHIVE_FULL_TOP
 from mufakat_server.services.base.replicated.key_archive import AUTOMATIC_KEEP_MS, AUTOMATIC_PREFIX, KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
-from mufakat_server.services.queue.replicated.commands import Enqueue, Receive
+from mufakat_server.services.queue.replicated.model.commands import Enqueue, Receive
 from tests.services.log import Log
 
 SEND = Enqueue("q", b"1")

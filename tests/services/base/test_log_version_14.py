@@ -6,7 +6,7 @@ from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, ReportDisk
+from mufakat_server.services.queue.replicated.model.commands import Configure, Enqueue, ReportDisk
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_14.msgpack")

@@ -7,7 +7,7 @@ from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, RenewMany
-from mufakat_server.services.queue.replicated.commands import Enqueue, Pop
+from mufakat_server.services.queue.replicated.model.commands import Enqueue, Pop
 from tests.services.log import Log
 
 STORED = Path(__file__).with_name("log_version_17.msgpack")

@@ -7,12 +7,12 @@ from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache.replicated.commands import EditLine, Put
 from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease
-from mufakat_server.services.queue.inspection.preconditions import settings_version
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.messages import READY
-from mufakat_server.services.queue.schedules.commands import Schedule, Unschedule
-from mufakat_server.services.queue.sweeps.commands import StartSweep
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.messages import READY
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.schedules.commands import Schedule, Unschedule
+from mufakat_server.services.queue.replicated.storage.preconditions import settings_version
+from mufakat_server.services.queue.replicated.sweeps.commands import StartSweep
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_22_preconditions.msgpack")
@@ -29,13 +29,14 @@ def queue_log():
         commands.ConfigureGroup("a", "g", 2),
         Schedule("s", "a", b"1", 0, 0, 0, "", "UTC", 60_000, "last", 5, 60_005),
     )
-    store = replayed("queue", log_of("queue", *first)).machine.inner.store
+    machine = replayed("queue", log_of("queue", *first)).machine.inner
+    store = machine.store
     return log_of(
         "queue",
         *first,
         commands.Configure("a", max_deliveries=3, if_version=settings_version(store.queues["a"])),
         commands.ConfigureGroup("a", "g", reset=True, if_version=settings_version(store.queues["a"], "g")),
-        Unschedule("s", store.schedules.get("s").version),
+        Unschedule("s", machine.features.schedules.get("s").version),
         *[commands.Enqueue(name, b"1") for name in ("letters", "a", "a")],
         commands.Dequeue("a", 2),
         commands.Reject(2, "1"),
@@ -57,7 +58,7 @@ def test_stored_entries_give_the_stored_state():
     assert [each["owner"] for each in machines["lock"].status("k")["holders"]] == ["later"]
     assert (machines["cache"].store.line("k").value, machines["cache"].store.line("k").tags) == (b"2", ("t",))
     assert [each.queue for _, each in store.messages.items()] == ["letters", "a", "letters"]
-    assert (store.queues["a"].settings.max_deliveries, len(store.schedules)) == (3, 0)
+    assert (store.queues["a"].settings.max_deliveries, len(machines["queue"].features.schedules)) == (3, 0)
 
 
 if __name__ == "__main__":

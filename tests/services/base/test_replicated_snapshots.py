@@ -13,7 +13,7 @@ import pytest
 from mufakat_server.services.base.replicated import chunks as chunking
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Enqueue
 from tests.services.sample_states import SAMPLE_COMMANDS, digest, live, restored
 
 

@@ -6,7 +6,7 @@ from mufakat_server.services.base.replicated.envelope import encode_command, joi
 from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease, Release
-from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
+from mufakat_server.services.queue.replicated.model.commands import Configure, Enqueue, Pop
 from tests.services.base.version_tools import Node
 from tests.services.log import Log
 

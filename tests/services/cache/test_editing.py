@@ -4,9 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.cache import layouts, writing
+from mufakat_server.services.cache import writing
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated import eviction_policies as categories
+from mufakat_server.services.cache.replicated import layouts
 from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, ConditionalWrite, EditLine, Put
 from tests.services.cache.tools import NODES, Log, observable, redis_set
 

@@ -2,10 +2,10 @@
 
 from random import Random
 
-from mufakat_server.services.cache.layouts import HASH, TIMED_HASH, expiry_elements, timed_key
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.directory import Directories
 from mufakat_server.services.cache.replicated.eviction_policies import PINNED
+from mufakat_server.services.cache.replicated.layouts import HASH, TIMED_HASH, expiry_elements, timed_key
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.tables.lru_order import RecentLines
 

@@ -2,7 +2,7 @@
 
 import json
 
-from mufakat_server.services.cache import layouts
+from mufakat_server.services.cache.replicated import layouts
 from mufakat_server.services.cache.replicated.collection import Collection
 
 #: Its CRC-32 is the highest possible one.

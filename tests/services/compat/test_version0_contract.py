@@ -60,7 +60,7 @@ ADDED = {
     lock.Version0Tables: set(),
     queue.Version0Capacity: set(),
     queue.Version0Queue: set(),
-    queue.Version0QueueMachine: {"hand_over", "_ttl_ms"},
+    queue.Version0QueueMachine: {"hand_over", "_ttl_ms", "_with_queue_ttl"},
     queue.Version0Store: set(),
 }
 

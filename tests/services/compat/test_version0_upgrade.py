@@ -9,7 +9,7 @@ from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
-from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
+from mufakat_server.services.queue.replicated.model.commands import Configure, Enqueue, Pop
 from tests.helpers import count_instructions
 from tests.services.log import Log
 

@@ -27,10 +27,10 @@ from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, CHAN
 from mufakat_server.services.lock.replicated import commands as lock
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.log.descriptions import DESCRIPTION_LENGTH_MAX, READ_BYTES_MAX, describe_entry
-from mufakat_server.services.queue.moves import commands as moves
-from mufakat_server.services.queue.replicated import commands as queue
-from mufakat_server.services.queue.schedules import commands as schedules
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
+from mufakat_server.services.queue.replicated.model import commands as queue
+from mufakat_server.services.queue.replicated.moves import commands as moves
+from mufakat_server.services.queue.replicated.schedules import commands as schedules
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
 from tests.released import NEWEST
 from tests.released.data.logs.recording import FOLDER, read
 

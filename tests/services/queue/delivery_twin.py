@@ -14,7 +14,7 @@ from mufakat_server.services.base.replicated.versions import (
     DEAD_MARK_SINCE,
     UNORDERED_GROUPS_SINCE,
 )
-from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated.model import commands
 from tests.services.queue.limits_model import is_too_fast, per_ms
 
 #: A queue and a message group. The group "" is the queue itself.

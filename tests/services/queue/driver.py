@@ -4,7 +4,8 @@ from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.queue.inspection import queries
+from mufakat_server.services.queue.replicated.features import Features
+from mufakat_server.services.queue.replicated.inspection import queries
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from tests.services.log import MachineLog
 
@@ -19,6 +20,10 @@ class Driver(MachineLog):
         self.version = KNOWN
 
     __call__ = MachineLog.apply
+
+    @property
+    def features(self) -> Features:
+        return self.machine.features
 
     def entry(self, after_ms: int = 0) -> ApplyContext:
         events = self.events
@@ -51,9 +56,9 @@ class Driver(MachineLog):
         after = None
         while True:
             page = queries.peek(self.machine.store, queue, state, limit, self.time_ms, after, contains, wall_ms=0)
-            ids += [int(message["msg_id"]) for message in page["messages"]]
+            ids += [int(message.msg_id) for message in page.messages]
             assert len(ids) <= len(self.machine.store.messages), "the pagination does not end"
-            if page["next"] is None:
+            if page.next is None:
                 return ids
-            after = queries.parse_cursor(page["next"], state)
+            after = queries.parse_cursor(page.next, state)
             assert after is not None

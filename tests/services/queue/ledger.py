@@ -11,14 +11,21 @@ from math import inf
 from typing import Any
 
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.moves.commands import Move, MoveOn
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY, Message
-from mufakat_server.services.queue.replicated.state import QueueSettings
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.queue.schedules.commands import Fire
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, step_of
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.messages import (
+    DEAD,
+    DELAYED,
+    IN_FLIGHT,
+    NO_DETAILS,
+    READY,
+    Message,
+)
+from mufakat_server.services.queue.replicated.model.settings import QueueSettings
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn
+from mufakat_server.services.queue.replicated.schedules.commands import Fire
+from mufakat_server.services.queue.replicated.storage.store import QueueStore
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep, step_of
 from tests.services.queue.driver import Driver
 
 #: The counters of removed messages.
@@ -133,12 +140,12 @@ class Ledger:
         derived = (
             store.by_source,
             store.bytes_by_source,
-            store.sweeps.scopes,
+            store.cutoffs,
             [*store.dates],
             len(store.calendar),
             len(store.consumers),
         )
-        return self.driver.state(), self.driver.machine.used(), derived, dict(store.sweeps.leftovers)
+        return self.driver.state(), self.driver.machine.used(), derived, dict(store.leftovers)
 
     def _audit(self, answer: dict[str, Any]) -> None:
         self._begin_step(answer)
@@ -189,7 +196,9 @@ class Ledger:
         elif old.state == READY and new.queue != old.queue and not self._is_overdue(account):
             account.features.add("moves")
             (step,) = self._command.steps
-            self.expect(self.store.moves.get(step.move_id).said.group in ("", old.group), "moved group", account)
+            self.expect(
+                self.driver.features.moves.get(step.move_id).said.group in ("", old.group), "moved group", account
+            )
             # In a group without order, a move may take a message with a higher priority first.
             order = account.order if self._settings(account).group_concurrency == 1 else (new.position(account.id),)
             account.since_ms, account.order = now_ms, (index, *(() if account.may_be_overtaken else order))
@@ -367,7 +376,7 @@ class Ledger:
                 sent = commands.Enqueue(*fields, *more, date_ms, until_started)
                 self._on_sent(sent, int(answer.get("msg_ids", [0])[0]), "duplicates" in answer, "then")
             case Fire(firings=[firing]):
-                schedule = self.store.schedules.get(firing.name)
+                schedule = self.driver.features.schedules.get(firing.name)
                 spec, id = schedule.said, self.store.next_id - 1 if schedule.outcome == "fired" else 0
                 fields = spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms
                 sent = commands.Enqueue(*fields, spec.group, spec.dedup_id, True, until_started=spec.until_started)
@@ -443,11 +452,13 @@ class Ledger:
             self._owed[int(answer["move_id"])] = owed
         if isinstance(self._command, MoveOn):
             (step,) = self._command.steps
-            self.expect(self.store.moves.get(step.move_id).moved == step.moved + moved, "move progress", moved)
+            self.expect(
+                self.driver.features.moves.get(step.move_id).moved == step.moved + moved, "move progress", moved
+            )
         for id, owed in list(self._owed.items()):
             owed -= left
-            move = self.store.moves.get(id)
-            if scope := getattr(self.store.queues.get(move.said.queue), "move_scope", None):
+            move = self.driver.features.moves.get(id)
+            if scope := getattr(self.store.queues.get(move.said.queue), "drain", None):
                 included = sum(scope.includes(each.id, each.record) for each in self._in(move.said.queue, READY))
                 self.expect(scope.ready == included, "move scope", scope)
             if move.state == "completed":
@@ -511,7 +522,7 @@ class Ledger:
         for id, sweep in list(self._sweeps.items()):
             queue = sweep.step.queue
             sweep.owed &= {each.id for each in self._in(queue, *sweep.states)}
-            if id in self.store.sweeps.running:
+            if id in self.driver.features.sweeps.running:
                 for each in self._in(queue, READY, DELAYED, IN_FLIGHT, DEAD):
                     each.features.add("sweeps")
                 continue

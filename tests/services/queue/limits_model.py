@@ -9,8 +9,8 @@ from functools import cache
 from math import floor
 
 from mufakat_server.services.base.replicated.versions import UNORDERED_GROUPS_SINCE
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.messages import DELAYED, IN_FLIGHT, READY
 
 PLAIN = {"concurrency": 0, "per_second": 0, "burst": 0, "paused": False}
 PLAIN |= {"group_concurrency": 1, "group_per_second": 0, "group_burst": 0}

@@ -1,8 +1,8 @@
 """Helpers that fill queues and move messages between them, on one state machine."""
 
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.moves.state import MoveRecord
-from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.moves.state import MoveRecord
 from tests.services.queue.driver import Driver
 
 
@@ -12,7 +12,7 @@ def begin(queues: Driver, queue: str = "dead", to: str = "", per_second: int = 0
 
 
 def found(queues: Driver, move_id: int) -> MoveRecord:
-    move = queues.machine.store.moves.get(move_id)
+    move = queues.features.moves.get(move_id)
     assert move is not None
     return move
 

@@ -3,9 +3,9 @@
 import random
 from typing import Any
 
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.state import OPTIONAL
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
+from mufakat_server.services.queue.replicated.model.settings import OPTIONAL
 
 QUEUES = ("orders.fifo", "mail", "ünïcode")
 #: This queue receives only dead letters. The test may give it small limits, so it can be full.

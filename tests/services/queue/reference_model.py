@@ -4,7 +4,7 @@ from itertools import takewhile
 from typing import Any
 from unittest.mock import ANY
 
-from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated.model import commands
 
 
 class ReferenceQueues:

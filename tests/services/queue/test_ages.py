@@ -3,8 +3,8 @@
 import pytest
 
 from mufakat_server.services.protocols.sqs.attributes import new_queue
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model.commands import (
     Configure,
     Dequeue,
     Enqueue,
@@ -49,9 +49,9 @@ def test_dead_ttl_counts_from_the_failure(queue, kind):
     queue = queue.restored()
 
     queue.advance(14 * DAY - 1)
-    assert stats(queue)["dead"] == 1
+    assert stats(queue).dead == 1
     queue.advance(1)
-    assert (stats(queue)["dead"], stats(queue)["expired_total"]) == (0, 1)
+    assert (stats(queue).dead, stats(queue).expired_total) == (0, 1)
 
 
 @pytest.mark.parametrize("limit", [{"max_dead": 1}, {"dead_ttl_ms": 30 * DAY + 1}])
@@ -74,9 +74,9 @@ def test_message_ttl_and_waiting_time_count_from_the_end_of_the_delay(queue, kin
     queue = after_the_delay(queue, DELAYED[kind])
 
     queue.advance(1_999)
-    assert (stats(queue)["ready"], stats(queue)["oldest_age_s"]) == (1, 1.999)
+    assert (stats(queue).ready, stats(queue).oldest_age_s) == (1, 1.999)
     queue.advance(1)
-    assert stats(queue)["expired_total"] == 1
+    assert stats(queue).expired_total == 1
 
 
 def test_a_delayed_message_is_listed_and_keeps_its_dedup_id_beyond_message_ttl(queue):
@@ -93,9 +93,9 @@ def test_the_retention_of_an_sqs_queue_includes_the_delay(queue):
     queue(Enqueue("q", b"1", delay_ms=50_000))
 
     queue.advance(50_000)
-    assert stats(queue)["oldest_age_s"] == 0
+    assert stats(queue).oldest_age_s == 0
     queue.advance(10_000)
-    assert stats(queue)["expired_total"] == 1
+    assert stats(queue).expired_total == 1
 
 
 def test_the_waiting_time_restarts_after_a_retry_delay_a_redrive_and_in_a_dead_letter_queue(queue):
@@ -103,15 +103,15 @@ def test_the_waiting_time_restarts_after_a_retry_delay_a_redrive_and_in_a_dead_l
     queue(Dequeue("q"))
     queue(Nack(1, delay_ms=DAY))
     queue.advance(DAY)
-    assert stats(queue)["oldest_age_s"] == 0
+    assert stats(queue).oldest_age_s == 0
 
     fail_next(queue)
     queue(Redrive("q"), DAY)
-    assert stats(queue)["oldest_age_s"] == 0
+    assert stats(queue).oldest_age_s == 0
 
     queue(Configure("q", dead_letter_queue="failed"), DAY)
     fail_next(queue)
-    assert stats(queue, "failed")["oldest_age_s"] == 0
+    assert stats(queue, "failed").oldest_age_s == 0
 
 
 def test_entries_of_log_version_8_count_from_the_enqueue(queue):
@@ -125,4 +125,4 @@ def test_entries_of_log_version_8_count_from_the_enqueue(queue):
 
     queue.advance(DAY)
 
-    assert stats(queue)["expired_total"] == stats(queue, "short")["expired_total"] == 1
+    assert stats(queue).expired_total == stats(queue, "short").expired_total == 1

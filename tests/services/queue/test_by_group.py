@@ -10,13 +10,13 @@ from itertools import count, product
 
 import pytest
 
-from mufakat_server.services.queue import group_listing
-from mufakat_server.services.queue.delivery import group_turns, message_groups
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.moves.apply import is_blocked
-from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands, machine
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.api import group_listing
+from mufakat_server.services.queue.replicated import machine
+from mufakat_server.services.queue.replicated.delivery import group_turns
+from mufakat_server.services.queue.replicated.indexes import message_groups
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Configure,
     ConfigureGroup,
@@ -29,10 +29,12 @@ from mufakat_server.services.queue.replicated.commands import (
     Reject,
     rows_of,
 )
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
-from mufakat_server.services.queue.storage import snapshots
-from mufakat_server.services.queue.sweeps import steps
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, SweepStep, fields_of
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from mufakat_server.services.queue.replicated.moves.apply import is_blocked
+from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.persistence import snapshots
+from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep, SweepStep, fields_of
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import begin, found, go_on, put, ready
 from tests.tiers import seeds
@@ -59,10 +61,10 @@ def peeked(queue: Driver, name: str, group: str, state: str) -> list[int]:
     ids, after = [], None
     while True:
         page = queries.peek(queue.machine.store, name, state, 2, queue.time_ms, after, wall_ms=0, group=group)
-        ids += [int(each["msg_id"]) for each in page["messages"]]
-        if page["next"] is None:
+        ids += [int(each.msg_id) for each in page.messages]
+        if page.next is None:
             return ids
-        after = queries.parse_cursor(page["next"], state)
+        after = queries.parse_cursor(page.next, state)
 
 
 # Generated histories
@@ -116,7 +118,7 @@ class History:
             assert answer.get("count", total) == total
             self.seen[step.OP] += len(affected)
             command = ContinueSweep(int(answer["sweep_id"])) if "sweep_id" in answer else command
-            if not self.real.machine.store.sweeps.running:
+            if not self.real.machine.features.sweeps.running:
                 break
             self.restore()
             self.change()

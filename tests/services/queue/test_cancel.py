@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Reject
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue, Reject
 
 IDS = ["1", "2", "3", "4", "5", "99"]
 

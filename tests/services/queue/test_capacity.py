@@ -6,8 +6,8 @@ from mufakat_server.common.settings.tokens import parse_tokens
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.local import largest_queues
-from mufakat_server.services.queue.replicated.commands import AckThen, Configure, Dequeue, Enqueue, EnqueueBatch
-from mufakat_server.services.queue.schedules.commands import Fire, Schedule
+from mufakat_server.services.queue.replicated.model.commands import AckThen, Configure, Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule
 from tests.services.log import Log
 from tests.services.queue.server import queues
 
@@ -77,7 +77,7 @@ def by_ack(queue, payload):
 
 def by_schedule(queue, payload):
     queue(Schedule("s", "other", payload, 0, 0, 0, "", "", 1_000, "last", 0, 1))
-    queue(Fire((("s", queue.machine.store.schedules.get("s").revision, (1,), 0, 1, 2),), 9))
+    queue(Fire((("s", queue.features.schedules.get("s").revision, (1,), 0, 1, 2),), 9))
 
 
 @pytest.mark.parametrize("send", [by_enqueue, by_batch, by_batch_with_headers, by_ack, by_schedule])

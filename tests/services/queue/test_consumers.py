@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from mufakat_server.services.queue.replicated import messages
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Extend
+from mufakat_server.services.queue.replicated.model import messages
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue, Extend
 from tests.helpers import eventually
 from tests.services.queue.consumer import Consumer
 from tests.services.queue.server import Queues

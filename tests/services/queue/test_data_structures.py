@@ -6,10 +6,9 @@ import pytest
 
 from mufakat_server.common.structures import sorted_set
 from mufakat_server.common.structures.sorted_set import SortedSet
-from mufakat_server.services.queue.delivery import fifo
-from mufakat_server.services.queue.delivery.fifo import CHUNK_IDS, Fifo
-from mufakat_server.services.queue.replicated import deadlines
-from mufakat_server.services.queue.replicated.deadlines import UNSORTED_MAX, DeadlineCalendar
+from mufakat_server.services.queue.replicated.indexes import deadlines, fifo
+from mufakat_server.services.queue.replicated.indexes.deadlines import UNSORTED_MAX, DeadlineCalendar
+from mufakat_server.services.queue.replicated.indexes.fifo import CHUNK_IDS, Fifo
 from tests.tiers import seeds
 
 
@@ -34,7 +33,7 @@ def test_fifo_copy_is_not_affected_by_later_changes():
 
 
 def test_fifo_with_prepended_ids_behaves_like_a_list(monkeypatch):
-    monkeypatch.setattr("mufakat_server.services.queue.delivery.fifo.CHUNK_IDS", 4)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.indexes.fifo.CHUNK_IDS", 4)
     rng, fifo, model = random.Random(1), Fifo(), []
     for message_id in range(1, 5_000):
         frozen, before, action = fifo.copy(), list(fifo.copy()), rng.randrange(6 if model else 2)

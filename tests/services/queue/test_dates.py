@@ -11,8 +11,8 @@ from aiohttp import ClientSession
 import mufakat
 from mufakat.testing import simulated_cluster
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.queue.replicated import delays
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, ReachDate
+from mufakat_server.services.queue.replicated.life_cycle import delays
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue, ReachDate
 from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.services.queue.driver import Driver
 

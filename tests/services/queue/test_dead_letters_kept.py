@@ -7,10 +7,9 @@ import pytest
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.room import AMPLE, SetRoom
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, RaiseVersion
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import machine
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model.commands import (
     AckThen,
     Configure,
     Dequeue,
@@ -20,8 +19,9 @@ from mufakat_server.services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from mufakat_server.services.queue.replicated.messages import DEAD
-from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
+from mufakat_server.services.queue.replicated.model.messages import DEAD
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Firing, Schedule
 from tests.services.log import Log
 
 MIB, GIB, DAY = 1 << 20, 1 << 30, 86_400_000
@@ -63,7 +63,7 @@ def test_no_count_limit_drops_a_dead_letter(queue):
         while queue.machine.next_due_ms() is not None:
             queue.advance(1)
 
-    assert stats(queue)["dead"] == 101_000
+    assert stats(queue).dead == 101_000
 
 
 def test_no_size_age_or_lowered_limit_drops_a_dead_letter(queue):
@@ -75,7 +75,7 @@ def test_no_size_age_or_lowered_limit_drops_a_dead_letter(queue):
     for _ in range(3):
         queue.advance(400 * DAY)
 
-    assert (stats(queue)["dead"], stats(queue, "unconfigured")["dead"]) == (200, 1)
+    assert (stats(queue).dead, stats(queue, "unconfigured").dead) == (200, 1)
     assert len(queue.all_pages("dead", 100)) == 200
     assert queue.machine.next_due_ms() is None
 
@@ -121,11 +121,11 @@ def test_failing_queue_stops_its_own_sends(queue, limits, max_bytes, payload, co
     queue.machine.limits.set(limits.items())
     queue(Configure("q", max_bytes=max_bytes))
     assert fail(queue, count - 1, payload=payload) is None
-    assert stats(queue)["dead_fullness"] == 1
+    assert stats(queue).dead_fullness == 1
 
     error = fail(queue, 2, payload=payload)
 
-    assert (error["reason"], stats(queue)["dead"]) == ("quota", count) and stats(queue)["dead_fullness"] > 1
+    assert (error["reason"], stats(queue).dead) == ("quota", count) and stats(queue).dead_fullness > 1
     for part in (
         "dead letters of the queue `q`",
         "queue redrive q",
@@ -173,14 +173,16 @@ def test_commands_that_add_no_message_succeed(stopped):
 
 
 def test_schedule_waits_and_a_move_fails(stopped):
-    store = stopped.machine.store
     stopped(Schedule("s", *ROW, "", "UTC", 1_000, "last", 0, 0))
-    stopped(Fire((Firing("s", store.schedules.get("s").revision, (1,), 0, 1, 2),), 3))
+    stopped(Fire((Firing("s", stopped.features.schedules.get("s").revision, (1,), 0, 1, 2),), 3))
     move_id = int(stopped(Move("other", "q", 0, 0))["move_id"])
     stopped(MoveOn((Step(move_id, 0, 9),)))
 
-    assert (store.schedules.get("s").outcome, store.moves.get(move_id).trouble) == ("refused", "queue_full")
-    assert (stats(stopped)["ready"], stats(stopped, "other")["ready"]) == (0, 1)
+    assert (stopped.features.schedules.get("s").outcome, stopped.features.moves.get(move_id).trouble) == (
+        "refused",
+        "queue_full",
+    )
+    assert (stats(stopped).ready, stats(stopped, "other").ready) == (0, 1)
 
 
 def test_stopped_dead_letter_queue_leaves_new_dead_letters_in_their_source(stopped):
@@ -188,7 +190,7 @@ def test_stopped_dead_letter_queue_leaves_new_dead_letters_in_their_source(stopp
 
     stopped(Reject(2))
 
-    assert (stats(stopped, "other")["dead"], stats(stopped)["ready"]) == (1, 0)
+    assert (stats(stopped, "other").dead, stats(stopped).ready) == (1, 0)
 
 
 @pytest.mark.parametrize(
@@ -214,12 +216,12 @@ def test_dead_letter_queue_counts_towards_the_half_and_can_be_moved_back(queue):
 
     error = fail(queue, 9)
 
-    assert stats(queue)["dead_elsewhere"] == 5 and "`dead_letter_queue`" in error["detail"]
+    assert stats(queue).dead_elsewhere == 5 and "`dead_letter_queue`" in error["detail"]
     assert "mufakat queue move" in error["detail"] and "redrive" not in error["detail"], "a redrive would find none"
     assert "failed" not in error["detail"], "the client may not be allowed to see that name"
-    assert stats(queue.restored())["dead_fullness"] == stats(queue)["dead_fullness"] > 1
+    assert stats(queue.restored()).dead_fullness == stats(queue).dead_fullness > 1
     queue(MoveOn((Step(int(queue(Move("failed", "", 0, 0))["move_id"]), 0, 9),)))
-    assert (stats(queue)["ready"], stats(queue)["dead_fullness"]) == (5, 0)
+    assert (stats(queue).ready, stats(queue).dead_fullness) == (5, 0)
 
 
 def test_failing_queues_leave_half_of_the_reserve_to_the_healthy_ones(queue):
@@ -227,7 +229,7 @@ def test_failing_queues_leave_half_of_the_reserve_to_the_healthy_ones(queue):
 
     errors = [fail(queue, 999, name)["detail"] for name in "abc"]
 
-    assert [stats(queue, name)["dead"] for name in "abc"] == [129, 129, 6]
+    assert [stats(queue, name).dead for name in "abc"] == [129, 129, 6]
     assert "the messages of all queues" in errors[2]
     assert queue(Enqueue("healthy", LARGE))["ok"]
 
@@ -247,8 +249,8 @@ def test_old_default_can_be_set_and_unset(queue, setting):
 
     queue.advance(14 * DAY)
 
-    assert stats(queue, "limited")["dead"] == (0 if "dead_ttl_ms" in setting else 64)
-    assert stats(queue, "unset")["dead"] == 65
+    assert stats(queue, "limited").dead == (0 if "dead_ttl_ms" in setting else 64)
+    assert stats(queue, "unset").dead == 65
     assert not queue.machine.store.queues["unset"].is_configured
 
 

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.queue.admission import capacity
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.admission import old
+from mufakat_server.services.queue.replicated.model.commands import (
     Cancel,
     Configure,
     Delete,
@@ -14,7 +14,7 @@ from mufakat_server.services.queue.replicated.commands import (
     EnqueueBatch,
     Nack,
 )
-from mufakat_server.services.queue.replicated.state import SQS_LABEL
+from mufakat_server.services.queue.replicated.model.settings import SQS_LABEL
 
 
 def once(payload: bytes = b"1", *, until_done: bool = True, **more: Any) -> Enqueue:
@@ -49,7 +49,7 @@ def test_memory_for_dedup_windows_is_limited(queue, monkeypatch, version):
     """Duplicates are still detected at the limit. Deleting a queue or the end of the window frees the memory."""
     queue.version = version
     if version == 8:
-        monkeypatch.setattr(capacity, "TEXT_IDS_BYTES_MAX", 2 * (300 + len("order-1")))
+        monkeypatch.setattr(old, "TEXT_IDS_BYTES_MAX", 2 * (300 + len("order-1")))
     else:
         queue.machine.limits.set([("dedup_bytes_max", 2 * (52 + 160))])
     queue(once(until_done=False))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, GiveBack
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue, GiveBack
 
 
 async def delays_of(served, count, **nack):

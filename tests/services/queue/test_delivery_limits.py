@@ -5,12 +5,11 @@ import asyncio
 import pytest
 
 from mufakat_server.services.base.replicated.versions import OWN_BUCKETS_SINCE
-from mufakat_server.services.queue.admission import capacity
-from mufakat_server.services.queue.delivery import group_turns
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import machine
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.admission import capacity
+from mufakat_server.services.queue.replicated.delivery import group_turns
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     AckThen,
     Cancel,
@@ -25,7 +24,8 @@ from mufakat_server.services.queue.replicated.commands import (
     Pop,
     Reject,
 )
-from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, IDLE_MS
+from mufakat_server.services.queue.replicated.model.limits import FORGET_EVERY_MS, IDLE_MS
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
 from tests.helpers import eventually
 
 DAY_MS = 86_400_000
@@ -43,7 +43,7 @@ def taken(queue, count=100, after_ms=0, **options):
 
 
 def limited_by(queue):
-    return queries.describe(queue.machine.store, "q", queue.time_ms)["limited_by"]
+    return queries.describe(queue.machine.store, "q", queue.time_ms).limited_by
 
 
 def test_groups_take_turns_up_to_their_own_concurrency(queue):
@@ -58,7 +58,7 @@ def test_groups_take_turns_up_to_their_own_concurrency(queue):
 def move_all(queue):
     move_id = int(queue(Move("q", "target", 0, queue.time_ms))["move_id"])
     queue(MoveOn((Step(move_id, 0, 250),)))
-    assert queue.machine.store.moves.get(move_id).state == "completed"
+    assert queue.features.moves.get(move_id).state == "completed"
 
 
 @pytest.mark.parametrize(("concurrency", "name"), [(3, "q"), (1, "q"), (3, "target")])
@@ -140,7 +140,7 @@ def test_buckets_stop_only_their_own_queue(queue, max_bytes, named):
     assert named in result["detail"] and "rates and holds" in result["detail"]
     assert capacity.largest_queue(queue.machine.store, "memory_bytes_max") == "q"
     stats = queries.describe(queue.machine.store, "q", queue.time_ms)
-    assert (stats["bytes"], stats["rate_bytes"]) == (0, queue.machine.used()["memory_bytes_max"])
+    assert (stats.bytes, stats.rate_bytes) == (0, queue.machine.used()["memory_bytes_max"])
     assert queue(Enqueue("other", b"1" * 400))["ok"]
 
 
@@ -216,7 +216,7 @@ def test_rate_needs_a_timer_only_while_a_message_waits_for_it(queue, scope):
 
 def test_group_waits_for_its_rate_from_the_end_of_its_hold_until_its_last_message_is_removed(queue):
     def waiting_groups():
-        return queries.describe(queue.machine.store, "q", queue.time_ms)["groups_waiting_for_rate"]
+        return queries.describe(queue.machine.store, "q", queue.time_ms).groups_waiting_for_rate
 
     queue(Configure("q", group_per_second=0.001))
     fill(queue, "aa")

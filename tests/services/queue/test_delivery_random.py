@@ -6,12 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from mufakat_server.services.base.replicated.versions import KNOWN, UNORDERED_GROUPS_SINCE
-from mufakat_server.services.queue.delivery import fifo, group_turns, message_groups, views
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands, machine
-from mufakat_server.services.queue.replicated.events import READY_TOPIC
+from mufakat_server.services.queue.replicated import machine
+from mufakat_server.services.queue.replicated.delivery import group_turns, views
+from mufakat_server.services.queue.replicated.indexes import fifo, message_groups
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.events import READY_TOPIC
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
 from tests.services.queue.delivery_twin import DeliveryTwin
 from tests.services.queue.driver import Driver
 from tests.tiers import seeds
@@ -154,10 +156,10 @@ def test_delivery_equals_its_naive_twin(seed):
     assert race.real.machine.store.next_receipt > 30
 
 
-def random_extra(rng, store):
+def random_extra(rng, moves):
     """Returns a command that the twin does not know."""
     queue, other = rng.sample(QUEUES, 2)
-    steps = [MoveOn((Step(each.id, each.moved, 2),)) for each in store.moves.running()]
+    steps = [MoveOn((Step(each.id, each.moved, 2),)) for each in moves.running()]
     return rng.choice(
         (
             commands.Configure(queue, group_per_second=rng.choice((0, 0.01, 4))),
@@ -193,7 +195,7 @@ def test_replica_that_is_restored_at_every_step_equals_the_others(seed, monkeypa
             running.raise_to(NEW)
             restored.raise_to(NEW)
         else:
-            command = random_extra(rng, store) if rng.random() < 0.1 else random_command(rng, store)
+            command = random_extra(rng, running.features.moves) if rng.random() < 0.1 else random_command(rng, store)
             after_ms = rng.choice((0, 0, 1, 7, 60, 300))
             assert restored(command, after_ms) == running(command, after_ms), (step, command)
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mufakat_server.services.queue.schedules.due_times import (
+from mufakat_server.services.queue.local.due_times import (
     BadCron,
     BadZone,
     Cron,

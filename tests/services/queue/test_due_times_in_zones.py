@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from mufakat_server.services.queue.schedules.due_times import Cron, newest_first, oldest_first
+from mufakat_server.services.queue.local.due_times import Cron, newest_first, oldest_first
 
 MINUTE, HOUR, DAY = 60, 3_600, 86_400
 YEARS = range(2026, 2028)

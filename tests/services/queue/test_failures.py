@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Cancel,
     Dequeue,
@@ -12,7 +12,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Nack,
     Reject,
 )
-from mufakat_server.services.queue.replicated.state import QueueSettings
+from mufakat_server.services.queue.replicated.model.settings import QueueSettings
 
 
 def test_retry_delay_grows_up_to_the_maximum():

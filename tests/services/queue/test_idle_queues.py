@@ -3,8 +3,7 @@
 from random import Random
 
 from mufakat_server.services.base.replicated.versions import MAKING_ROOM_SINCE
-from mufakat_server.services.queue.moves.commands import Move, MoveOn
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Configure,
     Delete,
@@ -15,11 +14,12 @@ from mufakat_server.services.queue.replicated.commands import (
     Purge,
     Reject,
 )
-from mufakat_server.services.queue.replicated.limits import ROOM_IDLE_MS
-from mufakat_server.services.queue.replicated.messages import State
-from mufakat_server.services.queue.replicated.state import PLAIN
-from mufakat_server.services.queue.schedules.commands import Schedule, Unschedule
-from mufakat_server.services.queue.sweeps.commands import StartSweep
+from mufakat_server.services.queue.replicated.model.limits import ROOM_IDLE_MS
+from mufakat_server.services.queue.replicated.model.messages import State
+from mufakat_server.services.queue.replicated.model.settings import PLAIN
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn
+from mufakat_server.services.queue.replicated.schedules.commands import Schedule, Unschedule
+from mufakat_server.services.queue.replicated.sweeps.commands import StartSweep
 from tests.services.queue.driver import Driver
 from tests.tiers import seeds
 
@@ -115,10 +115,11 @@ def test_above_a_lowered_limit_a_new_queue_replaces_one_queue():
     assert names_in(log) == ["b", "c", "new"]
 
 
-def idle_by_scan(store):
+def idle_by_scan(log):
     """Returns the idle queues, longest empty first, without the index."""
+    store = log.machine.store
     named = {each.settings.dead_letter_queue for each in store.queues.values()}
-    named |= {each.said.queue for each in store.schedules.named("", "")}
+    named |= {each.said.queue for each in log.features.schedules.named("", "")}
     idle = [
         each
         for each in store.queues.values()
@@ -128,7 +129,7 @@ def idle_by_scan(store):
     return [each.name for each in sorted(idle, key=lambda each: (each.empty_since_ms, each.name))]
 
 
-def random_command(random, store):
+def random_command(random, store, moves):
     name, other = random.choices("abcdefgh", k=2)
     message_id = random.choice(sorted(each for queue in store.queues.values() for each in queue.in_flight) or [1])
     return random.choice(
@@ -146,7 +147,7 @@ def random_command(random, store):
             Schedule(random.choice("xy"), name, b"1", 0, 0, 0, "", "UTC", 1_000, "last", 1, 2),
             Unschedule(random.choice("xy")),
             Move(name, other, 0, 0),
-            MoveOn(tuple((each.id, each.moved, 1) for each in store.moves.running())),
+            MoveOn(tuple((each.id, each.moved, 1) for each in moves.running())),
         ]
     )
 
@@ -157,15 +158,15 @@ def test_only_idle_queues_make_room_and_a_restored_replica_agrees(seed):
     for _ in range(400):
         store = log.machine.store
         log.advance(random.choice([0, 0, 1_000, ROOM_IDLE_MS // 2]))
-        command, twin = random_command(random, store), limited(log.restored(), 5)
+        command, twin = random_command(random, store, log.features.moves), limited(log.restored(), 5)
         before = dict(store.queues)
-        old = [name for name in idle_by_scan(store) if before[name].empty_since_ms <= log.time_ms - ROOM_IDLE_MS]
+        old = [name for name in idle_by_scan(log) if before[name].empty_since_ms <= log.time_ms - ROOM_IDLE_MS]
 
         assert (result := log(command)) == twin(command)
 
         assert log.state() == twin.state()
         for each in (store, twin.machine.store):
-            assert each.idle.oldest(5, log.time_ms, ()) == idle_by_scan(store)
+            assert each.idle.oldest(5, log.time_ms, ()) == idle_by_scan(log)
         assert len(store.queues) <= 5
         if not isinstance(command, StartSweep):
             gone = {name for name, queue in before.items() if store.queues.get(name) is not queue}

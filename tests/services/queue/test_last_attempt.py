@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Ack, Dequeue, Enqueue, Extend, GiveBack, Nack
+from mufakat_server.services.queue.replicated.model.commands import Ack, Dequeue, Enqueue, Extend, GiveBack, Nack
 from tests.services.queue.driver import Driver
 
 DISCONNECT = GiveBack(((1, "1"),), seen=True)

@@ -5,11 +5,11 @@ from itertools import product
 
 import pytest
 
-from mufakat_server.services.queue.delivery import group_turns
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.events import READY_TOPIC
+from mufakat_server.services.queue.replicated.delivery import group_turns
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.events import READY_TOPIC
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from tests.services.queue.driver import Driver
 from tests.services.queue.limits_model import LimitsModel
 from tests.tiers import seeds
@@ -109,7 +109,7 @@ class History:
         self.asleep = set(QUEUES) - ready
         self.obstacles.update(self.model.obstacles(self.store, now_ms))
         for queue in self.store.queues.values():
-            shown = queries.describe(self.store, queue.name, now_ms)["groups_waiting_for_rate"]
+            shown = queries.describe(self.store, queue.name, now_ms).groups_waiting_for_rate
             assert shown == sum(is_waiting_for_rate(self.store, queue, group, now_ms) for group in GROUPS[1:])
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from mufakat_server.services.queue import listing
-from mufakat_server.services.queue.answers import Totals
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.api import listing
+from mufakat_server.services.queue.api.answers import Totals
+from mufakat_server.services.queue.replicated.model.commands import Enqueue
 from tests.helpers import count_instructions
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import Queues

@@ -5,8 +5,15 @@ from pathlib import Path
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch, Nack, Reject
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
+from mufakat_server.services.queue.replicated.model.commands import (
+    Configure,
+    Dequeue,
+    Enqueue,
+    EnqueueBatch,
+    Nack,
+    Reject,
+)
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_10.msgpack")
@@ -46,7 +53,7 @@ def test_stored_entries_and_snapshot_give_the_same_state():
     for sweep_id in (1, 2, 3):
         log(ContinueSweep(sweep_id))
 
-    assert [each.done for each in store.sweeps.ended.values()] == [1001] * 3
+    assert [each.done for each in log.machine.inner.features.sweeps.ended.values()] == [1001] * 3
     assert [(id, each.queue) for id, each in store.messages.items()] == [(2003, "purged"), (2005, "deleted")]
     assert ("old" in store.queues, store.queues["deleted"].settings.paused) == (False, True)
 

@@ -5,8 +5,8 @@ from pathlib import Path
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Extend
-from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue, Extend
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Firing, Schedule
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_11.msgpack")
@@ -37,13 +37,14 @@ COMMANDS = (
 def test_stored_entries_and_snapshot_give_the_same_state():
     entries, chunks = unpack(STORED.read_bytes())
     assert list(replayed("queue", entries).machine.snapshot()) == chunks
-    store = replayed("queue", entries).restored().machine.inner.store
+    machine = replayed("queue", entries).restored().machine.inner
+    store = machine.store
     jobs = store.queues["jobs"]
 
     assert [store.messages[each].details.headers for each in (1, 2, 3)] == [b"", b'{"n":2}', b'{"n":3}']
     # The delivery and the skipped run of version 10 are not recorded.
     assert (sorted(jobs.in_flight), [*jobs.running]) == ([1, 2, 4], [4, 2])
-    assert (store.schedules.get("once").skipped, jobs.counters.skipped_runs) == (2, 1)
+    assert (machine.features.schedules.get("once").skipped, jobs.counters.skipped_runs) == (2, 1)
 
 
 if __name__ == "__main__":

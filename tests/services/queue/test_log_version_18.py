@@ -5,8 +5,7 @@ from pathlib import Path
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.model.commands import (
     Configure,
     ConfigureGroup,
     DequeueFromSet,
@@ -14,6 +13,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Nack,
     Reject,
 )
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_18.msgpack")

@@ -5,7 +5,7 @@ from pathlib import Path
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Cancel,
     Configure,

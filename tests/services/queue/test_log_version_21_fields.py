@@ -6,12 +6,12 @@ from pathlib import Path
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, rows_of
-from mufakat_server.services.queue.replicated.messages import READY
-from mufakat_server.services.queue.schedules.commands import Schedule
-from mufakat_server.services.queue.sweeps.commands import StartSweep, fields_of
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue, rows_of
+from mufakat_server.services.queue.replicated.model.messages import READY
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.schedules.commands import Schedule
+from mufakat_server.services.queue.replicated.sweeps.commands import StartSweep, fields_of
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_21_fields.msgpack")
@@ -54,7 +54,7 @@ def test_stored_entries_and_snapshot_give_the_same_state():
     left = {id: each.queue for id, each in store.messages.items() if each.group}
     assert left == {1: "jobs", 2: "jobs", 3: "jobs", 5: "other", 6: "paused", 9: "other"}
     assert ["duplicate" in log(change(each)) for each in "xy"] == [False, True]
-    assert store.schedules.get("s").said.until_started
+    assert log.machine.inner.features.schedules.get("s").said.until_started
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from pathlib import Path
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated.commands import Cancel, Configure, Dequeue, Enqueue, Nack
+from mufakat_server.services.queue.replicated.model.commands import Cancel, Configure, Dequeue, Enqueue, Nack
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_22.msgpack")

@@ -5,7 +5,7 @@ from pathlib import Path
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.schedules.commands import Schedule, Unschedule
+from mufakat_server.services.queue.replicated.schedules.commands import Schedule, Unschedule
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_23_schedules.msgpack")
@@ -33,7 +33,7 @@ def test_stored_entries_give_the_stored_state():
     log = replayed("queue", stored)
 
     assert (stored, chunks) == (entries(), list(log.machine.snapshot()))
-    schedules = log.restored().machine.inner.store.schedules.named("", "")
+    schedules = log.restored().machine.inner.features.schedules.named("", "")
     assert [(each.said.name, each.said.queue) for each in schedules] == [("kept", "a"), ("replaced", "b")]
 
 

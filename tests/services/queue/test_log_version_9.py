@@ -6,10 +6,10 @@ from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, EnqueueBatch, Extend, Reject
-from mufakat_server.services.queue.schedules.commands import Schedule
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue, EnqueueBatch, Extend, Reject
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.schedules.commands import Schedule
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
 from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_9.msgpack")
@@ -41,7 +41,11 @@ def test_stored_entries_and_snapshot_give_the_same_state():
     assert log(FIRST, "order")["replayed"] and log(GROUPED, "~auto.1")["replayed"] and log(FIRST)["duplicate"]
     log(ContinueSweep(1))
     log(MoveOn((Step(1, 0, 10),)), passed_ms=30_000)
-    assert (store.sweeps.get(1).done, store.moves.get(1).moved, list(store.queues["q"].dead)) == (1001, 1, [1, 2])
+    assert (
+        log.machine.inner.features.sweeps.get(1).done,
+        log.machine.inner.features.moves.get(1).moved,
+        list(store.queues["q"].dead),
+    ) == (1001, 1, [1, 2])
 
 
 if __name__ == "__main__":

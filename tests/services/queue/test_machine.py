@@ -3,7 +3,8 @@
 import pytest
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.replicated.model.commands import (
     Configure,
     Delete,
     Dequeue,
@@ -14,11 +15,10 @@ from mufakat_server.services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from mufakat_server.services.queue.replicated.events import READY_TOPIC
-from mufakat_server.services.queue.replicated.limits import IDLE_MS
-from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, READY
-from mufakat_server.services.queue.replicated.state import QueueSettings
+from mufakat_server.services.queue.replicated.model.events import READY_TOPIC
+from mufakat_server.services.queue.replicated.model.limits import IDLE_MS
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, READY
+from mufakat_server.services.queue.replicated.model.settings import QueueSettings
 from tests.services.queue.driver import Driver
 
 HOUR_MS = 3_600_000
@@ -113,7 +113,7 @@ class TestWorkPerEntry:
 
     def test_delivered_bytes_are_bounded(self, queue, monkeypatch):
         """The remaining messages stay ready. At least one message is always delivered."""
-        monkeypatch.setattr("mufakat_server.services.queue.delivery.dequeuing.DELIVERY_BYTES_MAX", 10)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.life_cycle.dequeuing.DELIVERY_BYTES_MAX", 10)
         for payload in (b"x" * 50, b"y" * 6, b"z" * 6, b"!" * 6):
             queue(Enqueue("q", payload))
 
@@ -207,8 +207,8 @@ class TestSweeps:
 
     @pytest.fixture(autouse=True)
     def few(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("mufakat_server.services.queue.sweeps.steps.SWEEP_PER_ENTRY_MAX", 2)
-        monkeypatch.setattr("mufakat_server.services.queue.sweeps.steps.SCANNED_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.steps.SWEEP_PER_ENTRY_MAX", 2)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.steps.SCANNED_PER_ENTRY_MAX", 3)
 
     def test_redrive_resumes_and_skips_newer_dead_letters(self, queue):
         dead_letter(queue, 3)

@@ -6,12 +6,13 @@ from collections import Counter
 from itertools import product
 
 from mufakat_server.common.structures import large_dict
-from mufakat_server.services.queue.delivery import message_groups, views
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.events import READY_TOPIC
-from mufakat_server.services.queue.replicated.messages import State
-from mufakat_server.services.queue.storage import restoring
+from mufakat_server.services.queue.replicated.delivery import views
+from mufakat_server.services.queue.replicated.indexes import message_groups
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.events import READY_TOPIC
+from mufakat_server.services.queue.replicated.model.messages import State
+from mufakat_server.services.queue.replicated.persistence import restoring
 from tests.services.queue.driver import Driver
 from tests.services.queue.random_commands import FAILED, QUEUES, note_deliveries, random_command, random_set_dequeue
 from tests.services.queue.reference_model import ReferenceQueues
@@ -115,7 +116,7 @@ def test_state_machine_matches_the_reference_model(seed, monkeypatch):
             assert len(real.machine.store.consumers) == len(set(twin.consumers().values()) - {None})
             for queue in (*QUEUES, FAILED):
                 shown = queries.describe(real.machine.store, queue, real.time_ms)
-                assert shown["oldest_age_s"] == twin.oldest_age_s(real.time_ms, queue)
+                assert shown.oldest_age_s == twin.oldest_age_s(real.time_ms, queue)
                 assert_running_is_in_delivery_order(real, queue)
                 assert_balanced(real, queue)
                 assert_groups_in_order(real, twin, queue)

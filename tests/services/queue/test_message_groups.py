@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from mufakat_server.services.base.replicated.versions import FIFO_SINCE
-from mufakat_server.services.queue.replicated.commands import Ack, Configure, Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.model.commands import Ack, Configure, Dequeue, Enqueue, EnqueueBatch
 from tests.helpers import count_instructions
 from tests.services.queue.driver import Driver
 

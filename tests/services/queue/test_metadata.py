@@ -1,7 +1,7 @@
 """Tests message headers and queue labels. The programs in `tests/released` cover their ordinary use."""
 
-from mufakat_server.services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue
-from mufakat_server.services.queue.replicated.limits import LABEL_BYTES_PER_QUEUE_MAX
+from mufakat_server.services.queue.replicated.model.commands import Configure, Delete, Dequeue, Enqueue
+from mufakat_server.services.queue.replicated.model.limits import LABEL_BYTES_PER_QUEUE_MAX
 
 
 def test_replayed_result_contains_the_complete_delivery(queue):
@@ -25,7 +25,7 @@ def test_label_bytes_are_limited_per_queue_and_in_total(queue, monkeypatch):
     assert label("q", a=long)
     assert not label("q", b="")
     monkeypatch.setattr(
-        "mufakat_server.services.queue.admission.capacity.LABEL_BYTES_MAX", LABEL_BYTES_PER_QUEUE_MAX + 300
+        "mufakat_server.services.queue.replicated.admission.capacity.LABEL_BYTES_MAX", LABEL_BYTES_PER_QUEUE_MAX + 300
     )
     assert not label("other", a="x" * 300)
     assert "other" not in queue.machine.store.queues, "a rejected command changes nothing"

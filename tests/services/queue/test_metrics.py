@@ -11,7 +11,7 @@ from mufakat_server.services.queue.local.metrics import (
     measure,
 )
 from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Configure,
     Delete,
@@ -21,7 +21,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Nack,
     Pop,
 )
-from mufakat_server.services.queue.replicated.limits import ROOM_IDLE_MS
+from mufakat_server.services.queue.replicated.model.limits import ROOM_IDLE_MS
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import LoneNode
 

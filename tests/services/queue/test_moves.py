@@ -6,13 +6,14 @@ import pytest
 
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.queue.moves import runner
-from mufakat_server.services.queue.moves import state as moves
-from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.moves.runner import COUNT_MAX, RateLimiter, shortened
-from mufakat_server.services.queue.moves.state import MoveRecord
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.messages import Details
+from mufakat_server.services.queue.local.leader import moves as runner
+from mufakat_server.services.queue.local.leader.moves import COUNT_MAX, RateLimiter
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.messages import Details
+from mufakat_server.services.queue.replicated.moves import state as moves
+from mufakat_server.services.queue.replicated.moves.apply import shortened
+from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.moves.state import MoveRecord
 from tests.helpers import eventually
 from tests.services.cluster import Replica, SharedLog
 from tests.services.queue.driver import Driver
@@ -111,7 +112,7 @@ def test_queue_has_at_most_one_running_move(queue):
     assert queue(Move("dead", "b", 0, 5)) == {"ok": False, "reason": "under_way", "move_id": str(move_id)}
     assert queue(CancelMove(move_id)) == {"ok": True, "moved": 0}
     assert queue(CancelMove(move_id)) == {"ok": False, "reason": "ended"}
-    assert list(queue.machine.store.moves.running()) == []
+    assert list(queue.features.moves.running()) == []
     assert queue(CancelMove(99)) == {"ok": False, "reason": "not_found"}
     queue(MoveOn((Step(move_id, 0, 1), Step(99, 0, 1))))
     assert ready(queue, "dead") == [b"1"]
@@ -120,7 +121,7 @@ def test_queue_has_at_most_one_running_move(queue):
 
 def test_history_of_moves_is_bounded(queue, monkeypatch):
     """There is a limit per queue and a total limit. Running moves are never evicted."""
-    of = queue.machine.store.moves.of
+    of = queue.features.moves.of
     assert [begin(queue) for _ in range(12)] == [*range(1, 13)]
     assert [each.id for each in of("dead")] == [*range(12, 2, -1)]
     monkeypatch.setattr(moves, "MOVES_MAX", 11)
@@ -223,7 +224,7 @@ def test_leader_keeps_a_move_of_log_version_8_away_from_a_blocked_message_group(
     move_id = blocked_move(queue)
     put(queue, "dead", b"free")
 
-    step = shortened(queue.machine.store, Step(move_id, 0, 100))
+    step = shortened(queue.machine.store, queue.features.moves, Step(move_id, 0, 100))
 
     assert go_on(queue, move_id, step.count_max) == ("running", 1, None)
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import ReachDate
+from mufakat_server.services.queue.replicated.model.commands import ReachDate
 from tests.services.queue.server import Queues
 from tests.tiers import STREAM_AT_NIGHT
 

@@ -16,8 +16,9 @@ from mufakat_server.services.base.replicated.envelope import encode_command, fin
 from mufakat_server.services.base.replicated.key_archive import KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.storage import message_table, snapshots
+from mufakat_server.services.queue.replicated.indexes import message_table
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.persistence import snapshots
 from tests.services.log import Log, replayed
 
 STORED = Path(__file__).with_name("payload_refs.msgpack")

@@ -3,8 +3,8 @@
 import pytest
 
 from mufakat_server.common.structures.sorted_set import SortedSet
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, Nack
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model.commands import Configure, Dequeue, Enqueue, Nack
 
 COUNT = 3_000
 
@@ -15,10 +15,10 @@ def test_cursor_stays_valid_after_its_message_is_delivered(queue):
     page = queries.peek(queue.machine.store, "q", "ready", 2, queue.time_ms, wall_ms=0)
     queue(Dequeue("q", 3))
 
-    after = queries.parse_cursor(page["next"], "ready")
+    after = queries.parse_cursor(page.next, "ready")
     rest = queries.peek(queue.machine.store, "q", "ready", 10, queue.time_ms, after, wall_ms=0)
 
-    assert [message["msg_id"] for message in rest["messages"]] == ["4", "5", "6"]
+    assert [message.msg_id for message in rest.messages] == ["4", "5", "6"]
 
 
 @pytest.mark.parametrize(
@@ -66,9 +66,9 @@ def test_first_page_is_found_without_sorting_all_messages(queue, state):
     held.delayed = type(held.delayed)([CountedId(id) for id in held.delayed])
     CountedId.compared = 0
 
-    shown = queries.peek(queue.machine.store, "q", state, 10, queue.time_ms, wall_ms=0)["messages"]
+    shown = queries.peek(queue.machine.store, "q", state, 10, queue.time_ms, wall_ms=0).messages
 
-    assert [message["msg_id"] for message in shown] == [str(number) for number in range(1, 11)]
+    assert [message.msg_id for message in shown] == [str(number) for number in range(1, 11)]
     assert CountedId.compared < 200
 
 
@@ -84,6 +84,6 @@ def test_peek_scans_a_bounded_number_of_ids_and_bytes(queue, monkeypatch):
     monkeypatch.setattr(queries, "DELIVERY_BYTES_MAX", 100)
     of_bytes = queries.peek(queue.machine.store, "q", "ready", 10, queue.time_ms, None, "9.", wall_ms=0)
 
-    assert (of_ids["messages"], of_ids["next"]) == ([], "0.1.1004")
-    assert (of_bytes["messages"], of_bytes["next"]) == ([], "0.0.2")
+    assert (of_ids.messages, of_ids.next) == ([], "0.1.1004")
+    assert (of_bytes.messages, of_bytes.next) == ([], "0.0.2")
     assert queue.all_pages("ready", 10, "9.") == [10]

@@ -5,8 +5,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from mufakat_server.services.queue.delivery import dequeuing, fifo
-from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated.indexes import fifo
+from mufakat_server.services.queue.replicated.life_cycle import dequeuing
+from mufakat_server.services.queue.replicated.model import commands
 from tests.services.queue.driver import Driver
 from tests.services.queue.random_commands import QUEUES, note_deliveries, random_command
 from tests.tiers import seeds

@@ -5,13 +5,14 @@ import random
 import pytest
 
 from mufakat_server.services.base.replicated.versions import KNOWN, MARKS_SINCE, WALK_SINCE
-from mufakat_server.services.queue.inspection.preconditions import mark_of, parse_mark, settings_version
-from mufakat_server.services.queue.moves import apply
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY
-from mufakat_server.services.queue.sweeps import steps
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, fields_of
+from mufakat_server.services.queue.api.preconditions import parse_mark
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY
+from mufakat_server.services.queue.replicated.moves import apply
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.storage.preconditions import mark_of, settings_version
+from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep, fields_of
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import begin, fail_first, found, go_on, put, ready
 
@@ -119,7 +120,7 @@ def test_a_sweep_affects_exactly_the_messages_that_have_stayed_in_their_state_si
         world.churn(12)
 
         result, affected = world.affected_by(sweep(step, as_of))
-        while int(result.get("sweep_id", 0)) in world.store.sweeps.running:
+        while int(result.get("sweep_id", 0)) in world.queues.features.sweeps.running:
             world.churn(2)
             affected += world.affected_by(ContinueSweep(int(result["sweep_id"])))[1]
 

@@ -6,8 +6,7 @@ import sys
 import pytest
 
 from mufakat_server.services.base.replicated.versions import DEAD_MARK_SINCE
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.model.commands import (
     Configure,
     Delete,
     Dequeue,
@@ -17,6 +16,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
 from tests.helpers import eventually
 
 

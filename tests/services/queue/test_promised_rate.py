@@ -3,8 +3,8 @@
 import pytest
 
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.queue.replicated.commands import EnqueueBatch, Purge
-from mufakat_server.services.queue.replicated.messages import READY
+from mufakat_server.services.queue.replicated.model.commands import EnqueueBatch, Purge
+from mufakat_server.services.queue.replicated.model.messages import READY
 from tests.services.log import Log
 
 BATCHES_PER_SECOND, BATCH = 300, 10

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.queue.delivery import queue_sets
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.replicated.commands import DequeueFromSet
-from mufakat_server.services.queue.replicated.limits import QUEUES_PER_LIST_MAX
+from mufakat_server.services.queue.replicated.delivery import stored_lists
+from mufakat_server.services.queue.replicated.model.commands import DequeueFromSet
+from mufakat_server.services.queue.replicated.model.limits import QUEUES_PER_LIST_MAX
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from tests.helpers import eventually
 from tests.services.queue.consumer import Consumer
 from tests.services.queue.server import queues
@@ -81,7 +81,7 @@ async def test_list_is_written_to_the_log_once(served):
 
 @pytest.mark.parametrize("headers", [{}, {"Idempotency-Key": "k"}])
 async def test_list_that_is_evicted_during_the_request_is_written_again(served, monkeypatch, headers):
-    monkeypatch.setattr(queue_sets, "LISTS_BYTES_MAX", 1)
+    monkeypatch.setattr(stored_lists, "LISTS_BYTES_MAX", 1)
     await put(served, "c:a", "c:b")
     await served.ok("deq", LIST)
     served.node.open.clear()

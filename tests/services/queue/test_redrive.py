@@ -2,9 +2,9 @@
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Configure, Redrive
-from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
-from mufakat_server.services.queue.sweeps import steps
+from mufakat_server.services.queue.replicated.model.commands import Configure, Redrive
+from mufakat_server.services.queue.replicated.model.limits import MESSAGE_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.sweeps import steps
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import fail_first, put, ready
 

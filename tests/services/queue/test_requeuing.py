@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE
-from mufakat_server.services.queue.replicated.commands import Ack, Cancel, Configure, Dequeue, Enqueue, Redrive
+from mufakat_server.services.queue.replicated.model.commands import Ack, Cancel, Configure, Dequeue, Enqueue, Redrive
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import begin, fail_first, go_on, put, ready
 

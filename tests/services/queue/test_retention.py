@@ -8,9 +8,9 @@ from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.base.api.audit import AuditEntry
 from mufakat_server.services.base.replicated.floor import FLOOR
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.queue.answers import Removals
 from mufakat_server.services.queue.local import retention
-from mufakat_server.services.queue.replicated.state import QueueSettings
+from mufakat_server.services.queue.local.retention import Removals
+from mufakat_server.services.queue.replicated.model.settings import QueueSettings
 from tests.services.queue.move_tools import put
 
 

@@ -5,9 +5,9 @@ from random import Random
 from msgspec.structs import replace
 
 from mufakat_server.services.base.replicated.versions import since
-from mufakat_server.services.queue.schedules import apply as firing
-from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
-from mufakat_server.services.queue.schedules.state import Scheduled
+from mufakat_server.services.queue.replicated.schedules import apply as firing
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Firing, Schedule, Unschedule
+from mufakat_server.services.queue.replicated.schedules.state import Scheduled
 from tests.services.queue.driver import Driver
 
 WEEKLY = Schedule("report", "jobs", b'{"n":1}', 5, 0, 0, "0 8 * * MON", "Europe/Berlin", 0, "last", 100, 200)
@@ -15,7 +15,7 @@ RETRY_MS = 9_000
 
 
 def found(queues: Driver, name: str = "report") -> Scheduled:
-    schedule = queues.machine.store.schedules.get(name)
+    schedule = queues.features.schedules.get(name)
     assert schedule is not None
     return schedule
 
@@ -71,7 +71,7 @@ def test_no_queue_changes_the_schedule_of_another_queue(queue):
             if owner == sender:
                 del expected[name]
 
-        stored = queue.machine.store.schedules.named("", "")
+        stored = queue.features.schedules.named("", "")
         assert {each.said.name: (each.said.queue, each.said.payload) for each in stored} == expected
 
 
@@ -100,5 +100,5 @@ def test_number_and_size_of_schedules_are_limited(queue, monkeypatch):
     assert queue(replace(WEEKLY, payload=b"2"))["ok"]
     assert queue(Unschedule("report")) == {"ok": True, "deleted": True}
     assert queue(Unschedule("report")) == {"ok": True, "deleted": False}
-    assert (queue.machine.store.schedules.bytes, queue.machine.store.schedules.next_ms()) == (0, None)
+    assert (queue.features.schedules.bytes, queue.features.schedules.next_ms()) == (0, None)
     assert queue(replace(WEEKLY, name="other"))["ok"]

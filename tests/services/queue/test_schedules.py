@@ -11,13 +11,19 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from mufakat_server.services.base.replicated.versions import OWN_SCHEDULES_SINCE, RaiseVersion
-from mufakat_server.services.queue.replicated.commands import Configure, Pop
-from mufakat_server.services.queue.schedules import due_times
-from mufakat_server.services.queue.schedules import operations as schedule_operations
-from mufakat_server.services.queue.schedules.commands import Fire, Schedule
-from mufakat_server.services.queue.schedules.due_times import BadZone, SharedTimes
-from mufakat_server.services.queue.schedules.runner import CATCH_UP_MAX, RETRY_MS, due_firings, fix_times, headers_of
-from mufakat_server.services.queue.schedules.state import Schedules
+from mufakat_server.services.queue.api import schedules as schedule_operations
+from mufakat_server.services.queue.local import due_times
+from mufakat_server.services.queue.local.due_times import BadZone, SharedTimes
+from mufakat_server.services.queue.local.leader.schedules import (
+    CATCH_UP_MAX,
+    RETRY_MS,
+    due_firings,
+    fix_times,
+    headers_of,
+)
+from mufakat_server.services.queue.replicated.model.commands import Configure, Pop
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule
+from mufakat_server.services.queue.replicated.schedules.state import Schedules
 from tests.services.queue.server import Queues
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
@@ -45,7 +51,7 @@ def passed(served: Queues, after_ms: int) -> int:
     """Fires everything that is due `after_ms` after `NOW_MS` and returns the number of new messages."""
     inner = served.node.machine.inner
     before = inner.store.next_id
-    while (command := said_of(inner.store.schedules, NOW_MS + after_ms)).firings:
+    while (command := said_of(inner.features.schedules, NOW_MS + after_ms)).firings:
         served.node.log.apply(command)
     return inner.store.next_id - before
 
@@ -241,10 +247,10 @@ def test_cost_of_a_firing_is_independent_of_the_number_of_schedules(queue):
         calls += event == "call"
 
     sys.setprofile(on_call)
-    queue(said_of(queue.machine.store.schedules, NOW_MS + DAY))
+    queue(said_of(queue.features.schedules, NOW_MS + DAY))
     sys.setprofile(None)
 
-    assert queue.machine.store.schedules.next_ms() == NOW_MS + DAY + 1
+    assert queue.features.schedules.next_ms() == NOW_MS + DAY + 1
     assert calls < 120
 
 
@@ -253,7 +259,7 @@ def test_cost_of_a_firing_is_independent_of_the_number_of_schedules(queue):
 
 def reviewed(served: Queues, after_ms: int) -> int:
     """Runs the leader's review of all schedules `after_ms` after `NOW_MS` and returns the number of corrections."""
-    schedules = served.node.machine.inner.store.schedules
+    schedules = served.node.machine.inner.features.schedules
     times = SharedTimes()
     wrong = [each for each in [fix_times(each, NOW_MS + after_ms, times) for each in schedules.named("", "")] if each]
     served.node.log.apply(Fire(tuple(wrong), 0))

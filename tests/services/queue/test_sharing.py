@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.local import sharing
 from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, DequeueFromSet, Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Configure, Dequeue, DequeueFromSet, Enqueue
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from tests.helpers import eventually
 from tests.services.queue.server import LoneNode
 from tests.tiers import seeds

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import WSMsgType
 
 from mufakat_server.services.queue.local import requeuing
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Enqueue
 from mufakat_server.services.server.web_app import STREAMS
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.services.queue.consumer import Consumer

@@ -6,11 +6,9 @@ import pytest
 
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.schedules import runner as firing
-from mufakat_server.services.queue.schedules.commands import Fire, Schedule
-from mufakat_server.services.queue.schedules.due_times import SharedTimes
-from mufakat_server.services.queue.schedules.runner import (
+from mufakat_server.services.queue.local.due_times import SharedTimes
+from mufakat_server.services.queue.local.leader import schedules as firing
+from mufakat_server.services.queue.local.leader.schedules import (
     CLOCK_SET_MS,
     MESSAGES_MAX,
     MISSED_AFTER_MS,
@@ -18,6 +16,8 @@ from mufakat_server.services.queue.schedules.runner import (
     FiringPeriod,
     due_firings,
 )
+from mufakat_server.services.queue.replica import store_of
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.services.queue.driver import Driver
@@ -35,7 +35,7 @@ def every(name: str, every_ms: int, since_ms: int) -> Schedule:
 def fire_all(queues: Driver, now_ms: int, since_ms: int) -> list[int]:
     """Fires everything that is due, as a leader active since `since_ms`. Returns the number of messages per entry."""
     store, counts = queues.machine.store, []
-    while firings := tuple(due_firings(store.schedules.due(now_ms), now_ms, since_ms, SharedTimes())):
+    while firings := tuple(due_firings(queues.features.schedules.due(now_ms), now_ms, since_ms, SharedTimes())):
         before = store.next_id
         queues(Fire(firings, now_ms + RETRY_MS))
         counts.append(store.next_id - before)
@@ -51,7 +51,7 @@ def test_busy_leader_misses_no_due_time(queue):
 
     assert sum(counts) == 3 * 3_600
     assert max(counts) == MESSAGES_MAX
-    assert all(each.settled_ms == NOW_MS + HOUR for each in queue.machine.store.schedules.named("", ""))
+    assert all(each.settled_ms == NOW_MS + HOUR for each in queue.features.schedules.named("", ""))
 
 
 def test_times_due_before_the_leader_started_are_missed(queue):

@@ -3,10 +3,10 @@
 import pytest
 
 from mufakat_server.services.base.replicated.versions import MARKS_SINCE
-from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.indexes.message_table import MessageTable
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.replicated.messages import Message
-from mufakat_server.services.queue.storage.message_table import MessageTable
+from mufakat_server.services.queue.replicated.model.commands import Configure, Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.model.messages import Message
 
 
 def test_records_are_small(queue):

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from mufakat_server.services.base.replicated.versions import DELIVERY_FACTS_SINCE
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Cancel,
     Configure,
@@ -45,7 +45,7 @@ def drain(queue, after_ms):
 def longest(queue):
     stats = queries.describe(queue.machine.store, "q", queue.time_ms)
     assert stats == queries.describe(queue.restored().machine.store, "q", queue.time_ms)
-    return stats["longest_snoozed_s"], stats["longest_snoozed_id"]
+    return stats.longest_snoozed_s, stats.longest_snoozed_id
 
 
 @pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)

@@ -4,11 +4,10 @@ import random
 
 import pytest
 
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import machine
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.life_cycle.transitions import TTL_REASON
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Configure,
     Dequeue,
@@ -19,7 +18,8 @@ from mufakat_server.services.queue.replicated.commands import (
     Pop,
     Redrive,
 )
-from mufakat_server.services.queue.replicated.life_cycle import TTL_REASON
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
 from tests.services.queue.driver import Driver
 from tests.tiers import seeds
 
@@ -34,7 +34,7 @@ CRASHED = GiveBack(((1, "1"),), seen=True)
 
 def shown(queue):
     found = queries.find(queue.machine.store, 1, queue.time_ms, wall_ms=0)
-    return found and (found["queue"], found["state"], found["messages"][0].get("failed", {}).get("reason"))
+    return found and (found.queue, found.state, getattr(found.messages[0].failed, "reason", None))
 
 
 @pytest.mark.parametrize("expires_in_flight", [False, True], ids=["waiting", "in flight"])
@@ -146,7 +146,7 @@ def test_no_started_job_is_lost_while_the_deadlines_are_overdue(seed, monkeypatc
             started.add(int(each["msg_id"]))
         apply(Move("q", "other", 0, 0), TTL_MS)
         for _ in range(8):
-            steps = tuple(Step(each.id, each.moved, 2) for each in store.moves.running())
+            steps = tuple(Step(each.id, each.moved, 2) for each in running.features.moves.running())
             members = QueueSet.of_list(("q", "other"))
             result = apply(
                 rng.choice((send(), send(), Dequeue("q"), Pop("q"), DequeueFromSet(*members), MoveOn(steps)))

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.local import requeuing
 from mufakat_server.services.queue.local.parts import local_queues
+from mufakat_server.services.queue.replicated.inspection import queries
 from mufakat_server.services.server.web_app import STREAMS
 from tests.helpers import eventually
 from tests.services.queue.consumer import Consumer
@@ -38,7 +38,7 @@ async def consumer_with(served: Queues, *payloads: Any, credit: int = 0) -> Cons
     return consumer
 
 
-def counts(served: Queues) -> dict[str, Any]:
+def counts(served: Queues):
     """Returns the statistics of `q`, which include the message count per state."""
     return queries.describe(served.node.machine.inner.store, "q", served.node.log.time_ms)
 
@@ -95,8 +95,8 @@ async def test_delivery_extended_elsewhere_survives_a_disconnect(served, noticed
     await served.ok("extend", consumer.deliveries[0] | {"visibility": 60})
     await consumer.close()
 
-    await eventually(lambda: counts(served)["ready"] == 1)
-    assert counts(served)["in_flight"] == 1
+    await eventually(lambda: counts(served).ready == 1)
+    assert counts(served).in_flight == 1
 
 
 @pytest.mark.long
@@ -109,11 +109,11 @@ async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(ser
         await next_one.ask("queue.extend", delivery | {"visibility": 7200, "consumed": True})
     handed_back = local_queues(served.host).abandoned
     await eventually(lambda: not len(handed_back))
-    assert counts(served)["in_flight"] == 2
+    assert counts(served).in_flight == 2
 
     await next_one.close()
 
-    await eventually(lambda: counts(served)["ready"] == 2)
+    await eventually(lambda: counts(served).ready == 2)
 
 
 @pytest.mark.long
@@ -128,8 +128,8 @@ async def test_each_extend_prolongs_the_time_to_reconnect(served, monkeypatch):
         await served.ok("extend", delivery | {"visibility": 60})
         await eventually(lambda count=count: len(left) == count)
 
-    await eventually(lambda: counts(served)["ready"] == 1)
-    assert counts(served)["in_flight"] == 2
+    await eventually(lambda: counts(served).ready == 1)
+    assert counts(served).in_flight == 2
 
 
 async def test_cancelled_subscriptions_leak_no_state(served):

@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import astuple
 
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.queue.inspection import queries
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.indexes.queue import QueueCounters
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Cancel,
     Configure,
@@ -20,10 +20,11 @@ from mufakat_server.services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
-from mufakat_server.services.queue.replicated.state import QueueCounters, QueueSettings
-from mufakat_server.services.queue.sweeps import steps
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.model.settings import QueueSettings
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
 from tests.services.queue.move_tools import put, ready
 
 PURGE = Purge("q", (READY, DELAYED, DEAD))
@@ -43,7 +44,7 @@ def finish(queue):
     """Ends all sweeps, also on a replica that starts from a snapshot. Returns the store."""
     twin = queue.restored()
     for each in (queue, twin):
-        while running := [*each.machine.store.sweeps.running]:
+        while running := [*each.features.sweeps.running]:
             each(ContinueSweep(running[-1]))
     assert (twin.state(), twin.machine.used()) == (queue.state(), queue.machine.used())
     return queue.machine.store
@@ -69,7 +70,7 @@ def test_queue_is_new_after_the_first_step_of_a_delete(queue):
     assert ([each.get("duplicate") for each in sent], first["msg_id"]) == ([None] * 4, sent[0]["msg_id"])
     assert store.queues["q"].settings == QueueSettings(max_deliveries=77, labels=(("new", "1"),))
     assert store.queues["q"].counters == QueueCounters(enqueued=4, delivered=1, last_arrival=store.next_id)
-    assert (store.bytes, store.sweeps.get(1).done) == (store.queues["q"].bytes, 3)
+    assert (store.bytes, queue.features.sweeps.get(1).done) == (store.queues["q"].bytes, 3)
     assert queue(Enqueue("q", b"again", dedup_id="a"))["duplicate"]
 
 
@@ -100,7 +101,7 @@ def test_leftovers_are_out_of_reach_and_never_return(queue):
     queue(ReachDate(5))
     store = finish(queue)
 
-    assert (store.queues, store.bytes, len(store.consumers), store.sweeps.get(1).done) == ({}, 0, 0, 6)
+    assert (store.queues, store.bytes, len(store.consumers), queue.features.sweeps.get(1).done) == ({}, 0, 0, 6)
 
 
 def test_sweeps_of_a_recreated_queue_count_only_its_own_messages(queue):
@@ -115,7 +116,7 @@ def test_sweeps_of_a_recreated_queue_count_only_its_own_messages(queue):
 
     store = finish(queue)
 
-    assert ([each.done for each in store.sweeps.all()], len(store.messages)) == ([2, 3], 1)
+    assert ([each.done for each in queue.features.sweeps.all()], len(store.messages)) == ([2, 3], 1)
 
 
 def test_delete_ends_with_its_last_leftover(queue, monkeypatch):
@@ -129,7 +130,7 @@ def test_delete_ends_with_its_last_leftover(queue, monkeypatch):
         each(ContinueSweep(1))
 
         store = each.machine.store
-        assert (store.sweeps.running, store.sweeps.leftovers, len(store.messages)) == ({}, {}, 9)
+        assert (each.features.sweeps.running, store.leftovers, len(store.messages)) == ({}, {}, 9)
 
 
 @pytest.mark.parametrize("step", [PURGE, DELETE])

@@ -6,10 +6,12 @@ from typing import Any
 import pytest
 
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
-from mufakat_server.services.queue.replicated.commands import Configure, Purge
-from mufakat_server.services.queue.replicated.messages import READY
-from mufakat_server.services.queue.sweeps import apply, operations, runner, state, steps
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
+from mufakat_server.services.queue.api import sweeps
+from mufakat_server.services.queue.local import sweeping
+from mufakat_server.services.queue.replicated.model.commands import Configure, Purge
+from mufakat_server.services.queue.replicated.model.messages import READY
+from mufakat_server.services.queue.replicated.sweeps import apply, state, steps
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
 from tests.services.queue.move_tools import put, ready
 from tests.services.queue.server import Queues
 
@@ -20,7 +22,7 @@ PURGE = StartSweep("purge", ("q", (READY,)))
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
     monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 2)
-    monkeypatch.setattr(runner, "RETRY_PAUSE_S", 0)
+    monkeypatch.setattr(sweeping, "RETRY_PAUSE_S", 0)
 
 
 async def nine_dead(served: Queues) -> None:
@@ -53,7 +55,7 @@ def test_sweep_continues_from_a_snapshot_and_spares_newer_messages(queue):
         each(ContinueSweep(1))
 
     assert twin.state() == queue.state()
-    assert (twin.machine.store.sweeps.ended[1].done, ready(twin, "q")) == (3, [b"newer"])
+    assert (twin.features.sweeps.ended[1].done, ready(twin, "q")) == (3, [b"newer"])
 
 
 def test_purge_of_log_version_8_runs_only_one_step(queue):
@@ -61,7 +63,7 @@ def test_purge_of_log_version_8_runs_only_one_step(queue):
     put(queue, "q", b"1", b"2", b"3")
 
     assert queue(Purge("q", (READY,))) == {"ok": True, "purged": 2, "more": True, "before_id": 4, "after_id": 2}
-    assert (queue.machine.store.sweeps.all(), ready(queue, "q")) == ([], [b"3"])
+    assert (queue.features.sweeps.all(), ready(queue, "q")) == ([], [b"3"])
 
 
 def test_overtaken_delete_spares_a_recreated_queue(queue):
@@ -81,7 +83,7 @@ def test_number_of_sweeps_is_bounded(queue, monkeypatch):
         queue(ContinueSweep(sweep_id))
         queue = queue.restored()
 
-    assert [each.id for each in queue.machine.store.sweeps.all()] == [3]
+    assert [each.id for each in queue.features.sweeps.all()] == [3]
 
 
 @pytest.mark.parametrize("error", [NoLeader, OutcomeUnknown])
@@ -99,7 +101,7 @@ async def test_request_outlasts_a_failed_step(served, monkeypatch, error):
 
 async def test_half_done_purge_has_an_unknown_outcome_until_a_retry(served, monkeypatch):
     await nine_dead(served)
-    monkeypatch.setattr(runner, "RETRY_S_MAX", 0)
+    monkeypatch.setattr(sweeping, "RETRY_S_MAX", 0)
     fail_second_proposal(served, monkeypatch, NoLeader)
 
     assert (await served.post("purge", {"queue": "q"}, **KEY))[0] == 504
@@ -158,7 +160,7 @@ async def test_retried_purge_does_not_wait_for_a_later_redrive(served):
 
 
 async def test_delete_names_the_schedules_of_its_queue(served, monkeypatch):
-    monkeypatch.setattr(operations, "SCHEDULES_PER_SLICE", 2)
+    monkeypatch.setattr(sweeps, "SCHEDULES_PER_SLICE", 2)
     for name, queue in (("a", "q"), ("b", "other"), ("c", "q")):
         await served.ok("schedule", {"name": name, "queue": queue, "every": 3600, "payload": 1})
 

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from mufakat_server.services.queue.replicated.limits import HEADERS_BYTES_MAX
+from mufakat_server.services.queue.replicated.model.limits import HEADERS_BYTES_MAX
 
 KEY = {"Idempotency-Key": "k"}
 TOMORROW = (datetime.now(UTC) + timedelta(days=1)).isoformat()

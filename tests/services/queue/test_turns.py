@@ -4,11 +4,18 @@ import random
 
 import pytest
 
-from mufakat_server.services.queue.delivery import queue_sets, turns
-from mufakat_server.services.queue.delivery.dequeuing import UNKNOWN_LIST
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.replicated.commands import Ack, Configure, Delete, Dequeue, DequeueFromSet, Enqueue
-from mufakat_server.services.queue.replicated.limits import EXPIRED_PER_ENTRY_MAX, FORGET_EVERY_MS, LIST_IDLE_MS
+from mufakat_server.services.queue.replicated.delivery import stored_lists, turns
+from mufakat_server.services.queue.replicated.life_cycle.dequeuing import UNKNOWN_LIST
+from mufakat_server.services.queue.replicated.model.commands import (
+    Ack,
+    Configure,
+    Delete,
+    Dequeue,
+    DequeueFromSet,
+    Enqueue,
+)
+from mufakat_server.services.queue.replicated.model.limits import EXPIRED_PER_ENTRY_MAX, FORGET_EVERY_MS, LIST_IDLE_MS
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from tests.services.queue.driver import Driver
 from tests.services.queue.random_commands import note_deliveries, random_command, random_set, random_set_dequeue
 from tests.tiers import seeds
@@ -103,7 +110,7 @@ def test_list_is_stored_until_it_is_idle_or_evicted(queue, monkeypatch):
 
     taken(queue, LIST)
     assert taken(queue.restored(), by_id) == "a"
-    monkeypatch.setattr(queue_sets, "LISTS_BYTES_MAX", 1)
+    monkeypatch.setattr(stored_lists, "LISTS_BYTES_MAX", 1)
     taken(queue, other)
     assert queue(DequeueFromSet(*by_id)) == unknown
     assert taken(queue, QueueSet(other.key)) == "a"

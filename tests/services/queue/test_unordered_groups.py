@@ -3,9 +3,16 @@
 import pytest
 
 from mufakat_server.services.base.replicated.versions import UNORDERED_GROUPS_SINCE
-from mufakat_server.services.queue.delivery import group_turns
 from mufakat_server.services.queue.replicated import machine
-from mufakat_server.services.queue.replicated.commands import Configure, ConfigureGroup, Dequeue, Enqueue, Nack, Pop
+from mufakat_server.services.queue.replicated.delivery import group_turns
+from mufakat_server.services.queue.replicated.model.commands import (
+    Configure,
+    ConfigureGroup,
+    Dequeue,
+    Enqueue,
+    Nack,
+    Pop,
+)
 
 HOUR_MS = 3_600_000
 

@@ -5,11 +5,19 @@ from collections import Counter
 
 import pytest
 
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.commands import Ack, Configure, Dequeue, Enqueue, Nack, Redrive, Reject
-from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
-from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.commands import (
+    Ack,
+    Configure,
+    Dequeue,
+    Enqueue,
+    Nack,
+    Redrive,
+    Reject,
+)
+from mufakat_server.services.queue.replicated.model.messages import DELAYED, IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Firing, Schedule
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import begin, go_on
 from tests.tiers import seeds
@@ -64,7 +72,7 @@ def test_running_message_keeps_its_id_and_a_follow_up_takes_it(queue):
 
 
 def fire(queue: Driver, name: str) -> str:
-    schedules = queue.machine.store.schedules
+    schedules = queue.features.schedules
     queue(Fire((Firing(name, schedules.get(name).revision, (queue.time_ms,), 0, queue.time_ms, 0),), 0))
     return schedules.get(name).outcome
 
@@ -102,7 +110,7 @@ def test_send_is_dropped_exactly_if_a_scan_finds_a_holder(seed):
         new = Enqueue(
             name, b"1", dedup_id=rng.choice("xy"), until_done=True, until_started=rng.random() < 0.8, **options
         )
-        steps = tuple(Step(each.id, each.moved, 2) for each in store.moves.running())
+        steps = tuple(Step(each.id, each.moved, 2) for each in real.features.moves.running())
         command = rng.choice([
             *[new] * 6, *[Dequeue(name, 2)] * 4, *[Ack(id)] * 3, Nack(id, delay_ms=options["delay_ms"]), Reject(id),
             Nack(id, unseen=True), Redrive(name), commands.Pop(name), MoveOn(steps),

@@ -7,9 +7,9 @@ import pytest
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
 from mufakat_server.services.queue.local import waiting
-from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, Pop
+from mufakat_server.services.queue.replicated.model.commands import Configure, Dequeue, Enqueue, Pop
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from tests.services.queue.server import LoneNode
 
 AB, AC, PREFIX = QueueSet.of_list(["a", "b"]), QueueSet.of_list(["a", "c"]), QueueSet.of_prefix("a")

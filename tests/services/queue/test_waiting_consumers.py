@@ -8,7 +8,7 @@ from mufakat_server.raft.errors import Stopping
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.queue.local.consuming import consume
 from mufakat_server.services.queue.local.parts import local_queues
-from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue
+from mufakat_server.services.queue.replicated.model.commands import Configure, Dequeue, Enqueue
 from tests.helpers import eventually
 from tests.services.calls import FakeCall
 from tests.services.queue.server import Queues

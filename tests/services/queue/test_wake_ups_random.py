@@ -7,11 +7,10 @@ from random import Random
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.inspection import queries
 from mufakat_server.services.queue.local.consuming import consume
 from mufakat_server.services.queue.replica import store_of
-from mufakat_server.services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.inspection import queries
+from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Cancel,
     Configure,
@@ -24,7 +23,8 @@ from mufakat_server.services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.model.messages import IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from tests.services.calls import FakeCall
 from tests.services.queue.server import queues
 from tests.tiers import seeds

@@ -14,7 +14,7 @@ from mufakat_server.services.queue.local.worst_queues import (
     WORST_QUEUES_MAX,
     WorstQueues,
 )
-from mufakat_server.services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue, Pop
+from mufakat_server.services.queue.replicated.model.commands import Configure, Delete, Dequeue, Enqueue, Pop
 from tests.helpers import count_instructions
 from tests.services.queue.driver import Driver
 

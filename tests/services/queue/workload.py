@@ -7,14 +7,14 @@ from unittest.mock import patch
 from msgspec.structs import astuple, replace
 
 from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, KNOWN, STARTED_KEPT_SINCE
-from mufakat_server.services.queue.delivery.queue_sets import QueueSet
-from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
-from mufakat_server.services.queue.replicated.state import SQS_LABEL
-from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
-from mufakat_server.services.queue.sweeps import steps
-from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, SweepStep, fields_of
+from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.messages import IN_FLIGHT, State
+from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
+from mufakat_server.services.queue.replicated.model.settings import SQS_LABEL
+from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.schedules.commands import Fire, Firing, Schedule
+from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep, SweepStep, fields_of
 from tests.services.queue.driver import Driver
 from tests.services.queue.ledger import Ledger
 
@@ -187,7 +187,7 @@ class Workload:
             self._sweep(commands.Purge(queue, tuple(self._rng.sample([*State], self._rng.randint(1, 3)))))
 
     def _continue_sweep(self) -> None:
-        if running := [*self._ledger.store.sweeps.running]:
+        if running := [*self._ledger.driver.features.sweeps.running]:
             self._apply(ContinueSweep(self._rng.choice(running)))
 
     def _route_dead_letters(self) -> None:
@@ -199,7 +199,7 @@ class Workload:
         self._apply(commands.Configure(self._rng.choice(QUEUES), max_messages=count, max_bytes=size))
 
     def _move(self) -> None:
-        running = [*self._ledger.store.moves.running()]
+        running = [*self._ledger.driver.features.moves.running()]
         if not running or self._rng.random() < 0.1:
             queue, to = self._rng.sample(QUEUES, 2)
             to = "" if self._uses("dead_letters", 0.2) else to
@@ -211,7 +211,11 @@ class Workload:
             self._apply(MoveOn((Step(move.id, move.moved, self._rng.choice((1, 3, 250))),)))
 
     def _fire(self) -> None:
-        name, now_ms, schedules = self._rng.choice("st"), self._ledger.driver.time_ms, self._ledger.store.schedules
+        name, now_ms, schedules = (
+            self._rng.choice("st"),
+            self._ledger.driver.time_ms,
+            self._ledger.driver.features.schedules,
+        )
         if schedules.get(name) is None or self._rng.random() < 0.3:
             new, timing = self._message(), ("", "UTC", 1_000, "last", now_ms, now_ms)
             self._apply(Schedule(name, *astuple(new)[:5], *timing, new.group, new.dedup_id, new.until_started))
@@ -221,14 +225,14 @@ class Workload:
     def _drain(self) -> None:
         """Checks that every move ends without help from consumers, and that no message is stuck."""
         ledger = self._ledger
-        for sweep_id in [*ledger.store.sweeps.running]:
+        for sweep_id in [*ledger.driver.features.sweeps.running]:
             self._apply(ContinueSweep(sweep_id))
-        ledger.expect(not ledger.store.sweeps.running, "sweeps end", ledger.store.sweeps.running)
+        ledger.expect(not ledger.driver.features.sweeps.running, "sweeps end", ledger.driver.features.sweeps.running)
         self._wait(max(DELAYS_MS))
         for _ in range(len(ledger.present) + 1):
-            for move in [*ledger.store.moves.running()]:
+            for move in [*ledger.driver.features.moves.running()]:
                 self._apply(MoveOn((Step(move.id, move.moved, 250),)))
-        running = [*ledger.store.moves.running()]
+        running = [*ledger.driver.features.moves.running()]
         ledger.expect(not running, "moves end", running)
         if "limits" in self._features:
             self._remove_limits()

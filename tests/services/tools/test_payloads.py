@@ -15,7 +15,7 @@ from mufakat_server.raft.storage import CorruptSnapshot, payloads
 from mufakat_server.raft.storage.backup import BackupEncoder, backup_chunks, backup_payloads, verify_backup
 from mufakat_server.raft.storage.files import REAL_FILES, RealFile
 from mufakat_server.raft.storage.payload_file import write_payload_file
-from mufakat_server.services.queue.replicated.commands import Cancel
+from mufakat_server.services.queue.replicated.model.commands import Cancel
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.node_client import NodeClient
 from mufakat_server.services.tools.launcher.recovery.backups import back_up_disk, download_backup

@@ -21,8 +21,8 @@ from mufakat_server.raft.storage.snapshots import Snapshots
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.queue.bodies import MSG_ID_DIGITS_MAX
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue
+from mufakat_server.services.queue.api.bodies import MSG_ID_DIGITS_MAX
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, Enqueue
 from mufakat_server.services.tools.launcher.recovery.backup_files import write_backup
 from mufakat_server.services.tools.offline import restore
 from mufakat_server.services.tools.offline.restore import (

@@ -9,7 +9,7 @@ import asyncio
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
-from mufakat_server.services.queue.replicated.limits import PEEK_MAX
+from mufakat_server.services.queue.replicated.model.limits import PEEK_MAX
 from tests.simulation.clients.client import Client, NotDone, Unknown
 
 if TYPE_CHECKING:

@@ -142,8 +142,8 @@ PAYLOADS = "payloads"
 MODES = {TRANSACTIONS: ("cache",), MIXED: ("cache",), PAYLOADS: ("queue",)}
 #: Choices for the limits in payload seeds, by module and name. Most payloads of the clients have 16 to 60 bytes.
 PAYLOAD_LIMITS: dict[str, tuple[float, ...]] = {
-    "services.queue.replicated.limits.LARGE_PAYLOAD_BYTES": (1, 2, 2, 18),
-    "services.queue.storage.message_table.SEGMENT_BITS": (2, 4),
+    "services.queue.replicated.model.limits.LARGE_PAYLOAD_BYTES": (1, 2, 2, 18),
+    "services.queue.replicated.indexes.message_table.SEGMENT_BITS": (2, 4),
     "services.queue.local.loading.AHEAD_MAX": (0, 3, 256),
     "services.queue.local.loading.AHEAD_BYTES_MAX": (100, 1_000),
     "services.queue.local.loading.CACHE_BYTES_MAX": (0, 200, 5_000),

@@ -35,7 +35,7 @@ def _may_take_snapshot(group: str, machine: Any) -> bool:
 
 def _payload_bounds(plan: Plan) -> Iterator[tuple[Any, str, float]]:
     limits = dict(plan.payload_limits)
-    table = "services.queue.storage.message_table"
+    table = "services.queue.replicated.indexes.message_table"
     limits[f"{table}.SEGMENT_IDS"] = 2 ** limits[f"{table}.SEGMENT_BITS"]
     product = [module for name, module in sys.modules.items() if name.startswith("mufakat_server.")]
     for path, value in limits.items():

@@ -106,7 +106,7 @@ async def _read_nothing(client: Client, protocol: str) -> None:
     stream.abort()
 
 
-_Q = "queue.replicated.limits"
+_Q = "queue.replicated.model.limits"
 ROWS = [
     *of_each_group("queue", _send_with_headers, WITH_SQS, _receive_without_key),
     Pressure("queue", "message", partial(send, size=MIB + 1), WITH_SQS, INVALID),
@@ -129,11 +129,11 @@ ROWS = [
     group_limit("queue", "in_flight_per_queue_max", 5, _send_and_receive, WITH_SQS),
     group_limit("queue", "dedup_bytes_max", 2_000, _send_unique, WITH_SQS),
     group_limit("queue", "dedup_bytes_per_queue_max", 2_000, _send_unique, WITH_SQS),
-    fixed("queue", "schedules_max", "queue.schedules.state.SCHEDULES_MAX", 8, schedule),
+    fixed("queue", "schedules_max", "queue.replicated.schedules.state.SCHEDULES_MAX", 8, schedule),
     fixed(
         "queue",
         "schedule_bytes_max",
-        "queue.schedules.state.SCHEDULES_BYTES_MAX",
+        "queue.replicated.schedules.state.SCHEDULES_BYTES_MAX",
         50_000,
         partial(schedule, size=10_000),
     ),
@@ -148,18 +148,21 @@ ROWS = [
             protocol, "queue.config", queue="first", group=client.name(), concurrency=2
         ),
     ),
-    fixed("queue", "moves_max", "queue.moves.state.MOVES_MAX", 3, _move),
+    fixed("queue", "moves_max", "queue.replicated.moves.state.MOVES_MAX", 3, _move),
     fixed(
         "queue",
         "moves_per_queue_max",
-        "queue.moves.state.MOVES_PER_QUEUE_MAX",
+        "queue.replicated.moves.state.MOVES_PER_QUEUE_MAX",
         2,
         partial(_move, is_cancelled=True),
         API,
         "",
     ),
     Pressure(
-        "queue", "sweeps_max", _purge, constants={"queue.sweeps.state.SWEEPS_MAX": 1, f"{_Q}.SWEPT_PER_ENTRY_MAX": 10}
+        "queue",
+        "sweeps_max",
+        _purge,
+        constants={"queue.replicated.sweeps.state.SWEEPS_MAX": 1, f"{_Q}.SWEPT_PER_ENTRY_MAX": 10},
     ),
     fixed("queue", "node_waiting_max", "queue.local.waiting.WAITING_MAX", 3, waiting(_wait_for_message), WITH_SQS),
     Pressure("queue", "queues_per_list_max", partial(_receive_from_list, count=20_000), API, INVALID),

@@ -3,8 +3,8 @@
 import pytest
 
 from mufakat_server.services.base.node.space import guard
+from mufakat_server.services.queue.local.leader import schedules
 from mufakat_server.services.queue.local.sending import shortage
-from mufakat_server.services.queue.schedules import runner
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.monitoring.actions import call, leader_first
 from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
@@ -17,7 +17,7 @@ POLICIES = ("none", "last", "all")
 @pytest.fixture
 def world(monkeypatch):
     monkeypatch.setattr(guard, "ROOM_BYTES_MIN", 20_000)
-    monkeypatch.setattr(runner, "MISSED_AFTER_MS", 14_000)
+    monkeypatch.setattr(schedules, "MISSED_AFTER_MS", 14_000)
     with mufakat_world(seed=5, groups=("queue",), settings=FEW_HEARTBEATS) as world:
         world.until_all_serve()
         world.sleep(3)

@@ -2,12 +2,12 @@
 
 from tests.simulation.planted import Bug
 
-_QUEUE = "services.queue"
+_DELIVERY = "services.queue.replicated.delivery"
 
 BUGS = (
     Bug(
         "batch_ignores_the_concurrency",
-        f"{_QUEUE}.delivery.limiter:allowance_of",
+        f"{_DELIVERY}.limiter:allowance_of",
         "max(0, limit.concurrency - len(queue.in_flight))",
         "limit.concurrency",
         group="queue",
@@ -15,7 +15,7 @@ BUGS = (
     ),
     Bug(
         "group_rate_counts_nothing",
-        f"{_QUEUE}.delivery.dispatcher:Dispatcher.on_delivered",
+        f"{_DELIVERY}.dispatcher:Dispatcher.on_delivered",
         "limiter.count_delivery(queue, group, store.time_ms)",
         "pass",
         group="queue",
@@ -23,7 +23,7 @@ BUGS = (
     ),
     Bug(
         "closed_group_delivers_its_active_message",
-        f"{_QUEUE}.delivery.dispatcher:Dispatcher._next_of_queue",
+        f"{_DELIVERY}.dispatcher:Dispatcher._next_of_queue",
         "elif queue.scopes is None or message.details is None or not message.details.group:",
         "elif True:",
         group="queue",
@@ -31,7 +31,7 @@ BUGS = (
     ),
     Bug(
         "free_place_wakes_nobody",
-        f"{_QUEUE}.delivery.dispatcher:Dispatcher.on_changed",
+        f"{_DELIVERY}.dispatcher:Dispatcher.on_changed",
         "queue.settings.concurrency or ",
         "",
         group="queue",
@@ -39,7 +39,7 @@ BUGS = (
     ),
     Bug(
         "rate_has_no_timer",
-        f"{_QUEUE}.delivery.dispatcher:Dispatcher.next_due_ms",
+        f"{_DELIVERY}.dispatcher:Dispatcher.next_due_ms",
         "self.next_opening_ms()",
         "None",
         group="queue",
@@ -47,7 +47,7 @@ BUGS = (
     ),
     Bug(
         "higher_group_limit_opens_no_group",
-        f"{_QUEUE}.delivery.dispatcher:Dispatcher.on_configured",
+        f"{_DELIVERY}.dispatcher:Dispatcher.on_configured",
         "if settings.group_limits != before.group_limits:",
         "if settings.group_limits != before.group_limits and queue.scopes is None:",
         group="queue",

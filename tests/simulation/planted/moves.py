@@ -7,7 +7,7 @@ _REINSTATED = "MoveRecord(Move(*said), *fields)"
 BUGS = (
     Bug(
         "restored_move_begins_anew",
-        "services.queue.moves.state:Moves.restore",
+        "services.queue.replicated.moves.state:Moves.restore",
         _REINSTATED,
         "MoveRecord(Move(*said), *fields[:2])",
         group="queue",
@@ -15,7 +15,7 @@ BUGS = (
     ),
     Bug(
         "move_ends_its_leader",
-        "services.queue.moves.runner:carry_out_moves",
+        "services.queue.local.leader.moves:carry_out_moves",
         "suppress(RaftError)",
         "suppress(ZeroDivisionError)",
         group="queue",

@@ -8,7 +8,7 @@ from tests.simulation.harness.plan import PAYLOADS
 from tests.simulation.planted import Bug
 
 _RECEIVING = "raft.snapshots.transfer:SnapshotReceiving"
-_TABLE = "services.queue.storage.message_table:MessageTable"
+_TABLE = "services.queue.replicated.indexes.message_table:MessageTable"
 #: Matches each JSON string and each object without nesting, even if they overlap.
 _FLAT_JSON = re.compile(rb'(?=("[^"]*"|{[^}]*}))')
 

@@ -3,17 +3,18 @@
 from tests.simulation.planted import Bug
 
 _MACHINE = "services.queue.replicated.machine:QueueMachine"
-_STORE = "services.queue.replicated.store:QueueStore"
-_LIFE_CYCLE = "services.queue.replicated.life_cycle"
-_NEW_MESSAGE = "services.queue.replicated.messages:new_message"
-_GROUPS = "services.queue.delivery.message_groups"
-_DISPATCHER = "services.queue.delivery.dispatcher:Dispatcher"
+_ENDING = "services.queue.replicated.life_cycle.ending"
+_STORE = "services.queue.replicated.storage.store:QueueStore"
+_LIFE_CYCLE = "services.queue.replicated.life_cycle.transitions"
+_NEW_MESSAGE = "services.queue.replicated.model.messages:new_message"
+_GROUPS = "services.queue.replicated.indexes.message_groups"
+_DISPATCHER = "services.queue.replicated.delivery.dispatcher:Dispatcher"
 _CONSUMING = "services.queue.local.consuming"
 _WAITING = "services.queue.local.waiting"
 
 _IS_CURRENT = "if receipt is None or receipt == str(message.receipt):"
 _STANDS = """\
-            message = self._current(int(delivery["msg_id"]), delivery["receipt"])
+            message = current_delivery(self.store, int(delivery["msg_id"]), delivery["receipt"])
 """
 _IS_THERE = """\
             message = self.store.messages.get(int(delivery["msg_id"]))
@@ -48,7 +49,7 @@ BUGS = (
     ),
     Bug(
         "delivery_to_nobody_counts",
-        f"{_MACHINE}._give_back",
+        f"{_ENDING}:Finisher.give_back",
         "unseen=not command.seen",
         "unseen=False",
         group="queue",
@@ -56,7 +57,7 @@ BUGS = (
     ),
     Bug(
         "ended_delivery_can_be_acknowledged",
-        f"{_MACHINE}._current",
+        f"{_ENDING}:current_delivery",
         _IS_CURRENT,
         "if True:",
         group="queue",
@@ -72,7 +73,7 @@ BUGS = (
     ),
     Bug(
         "extended_visibility_stays",
-        f"{_MACHINE}._extend",
+        f"{_ENDING}:Finisher.extend",
         "context.time_ms + visibility_ms",
         "message.due_ms",
         group="queue",
@@ -88,7 +89,7 @@ BUGS = (
     ),
     Bug(
         "nack_forgets_its_delay",
-        f"{_MACHINE}._nack",
+        f"{_ENDING}:Finisher.nack",
         "            command.delay_ms,\n",
         "            0,\n",
         group="queue",
@@ -104,7 +105,7 @@ BUGS = (
     ),
     Bug(
         "returned_message_goes_to_the_end",
-        "services.queue.delivery.lanes:Lanes.add",
+        "services.queue.replicated.indexes.lanes:Lanes.add",
         "if is_returned:",
         "if False:",
         group="queue",
@@ -114,7 +115,7 @@ BUGS = (
         "dead_letter_is_lost",
         f"{_LIFE_CYCLE}:requeue",
         _BURY,
-        "        store.drop(queue, message_id, message)\n",
+        '        store.remove(queue, message_id, message, "deleted")\n',
         group="queue",
         symptom="a message that was delivered too often is gone",
     ),
@@ -128,7 +129,7 @@ BUGS = (
     ),
     Bug(
         "cancelled_message_comes_again",
-        f"{_MACHINE}._cancel_one",
+        f"{_ENDING}:Finisher._cancel_one",
         "expires_ms=CANCELLED_MS",
         "expires_ms=message.expires_ms",
         group="queue",
@@ -152,7 +153,7 @@ BUGS = (
     ),
     Bug(
         "restored_queue_forgets_ids",
-        "services.queue.storage.snapshots:read_into",
+        "services.queue.replicated.persistence.snapshots:read_into",
         "                store.queues[name].ids.window.hashed.restore(offset, chunk)\n",
         "                pass\n",
         group="queue",
@@ -161,8 +162,8 @@ BUGS = (
     Bug(
         "expired_message_is_not_counted",
         f"{_LIFE_CYCLE}:expire",
-        "store.expire(",
-        "store.drop(",
+        '"expired"',
+        '"deleted"',
         group="queue",
         symptom="the counters do not add up",
     ),
@@ -216,7 +217,7 @@ BUGS = (
     ),
     Bug(
         "first_queue_starves_the_others",
-        "services.queue.delivery.turns:Turns.take_turn",
+        "services.queue.replicated.delivery.turns:Turns.take_turn",
         "queue.turn = self.last_turn = self.last_turn + 1",
         "pass",
         group="queue",

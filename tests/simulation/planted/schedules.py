@@ -7,7 +7,7 @@ _GO_ON = "now_ms if schedule.settled_ms > now_ms + wrong_ms else schedule.settle
 BUGS = (
     Bug(
         "schedule_begins_anew_with_its_leader",
-        "services.queue.schedules.runner:fix_times",
+        "services.queue.local.leader.schedules:fix_times",
         _GO_ON,
         "schedule.said.since_ms",
         group="queue",
@@ -15,7 +15,7 @@ BUGS = (
     ),
     Bug(
         "restored_schedule_is_never_due",
-        "services.queue.schedules.state:Schedules.restore",
+        "services.queue.replicated.schedules.state:Schedules.restore",
         "self.put(Scheduled(Schedule(*said), *fields))",
         "self._by_name[said[0]] = Scheduled(Schedule(*said), *fields)",
         group="queue",

@@ -23,7 +23,7 @@ BUGS = (
     ),
     Bug(
         "retry_takes_a_place",
-        "services.queue.delivery.limiter:Limiter._places_taken",
+        "services.queue.replicated.delivery.limiter:Limiter._places_taken",
         "limit.concurrency == 1 or ",
         "True or ",
         group="queue",
@@ -31,7 +31,7 @@ BUGS = (
     ),
     Bug(
         "cancelled_thread_loses_its_place",
-        "services.queue.replicated.machine:QueueMachine._extend",
+        "services.queue.replicated.life_cycle.ending:Finisher.extend",
         "if context.version >= CANCELLED_EXTEND_SINCE:",
         "if False:",
         group="queue",

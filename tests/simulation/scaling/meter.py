@@ -8,7 +8,7 @@ from types import BuiltinFunctionType, CodeType, MethodDescriptorType
 from typing import NamedTuple
 from unittest.mock import patch
 
-from mufakat_server.services.queue.replicated import expiry
+from mufakat_server.services.queue.replicated.admission import capacity
 from mufakat_server.services.simulation.transports import Transport
 from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.simulation.harness.plan import REDIS_PORT
@@ -142,7 +142,7 @@ def _costs(dimension: Dimension, size: int) -> tuple[Cost, Cost]:
         patch("time.thread_time", lambda: 0.0),
         patch("mufakat_server.services.base.node.slow_commands.THRESHOLD_US", -1),
         # Ten simulated minutes would take too long.
-        patch.object(expiry, "ROOM_IDLE_MS", 0),
+        patch.object(capacity, "ROOM_IDLE_MS", 0),
         mufakat_world(seed=1, groups=(dimension.group,), settings=settings) as world,
     ):
         clients, meter = Clients(world, dimension.group), Meter(world, dimension.group)

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 
-from ...layouts import first_deadline_ms
 from ..collection import Collection
+from ..layouts import first_deadline_ms
 
 
 class FieldDeadlines:

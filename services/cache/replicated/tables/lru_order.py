@@ -11,10 +11,10 @@ from operator import attrgetter
 
 from mufakat_server.common.structures.large_dict import PART_MASK, TextDict
 
-from ...layouts import TIMED_HASH
 from ..admission import Usage
 from ..collection import Collection
 from ..eviction_policies import CATEGORIES, LEGACY, PINNED_CATEGORIES, PLAIN_STRING_CATEGORIES, Policy
+from ..layouts import TIMED_HASH
 from ..line import Line
 from .chunked_dict import ChunkedDict
 from .expiry_counts import ExpiringLines

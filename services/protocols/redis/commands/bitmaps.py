@@ -9,8 +9,8 @@ from functools import reduce
 from operator import and_, or_, xor
 from typing import Any
 
-from mufakat_server.services.cache.layouts import BITMAP, BITMAP_PAGE_BYTES
 from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.layouts import BITMAP, BITMAP_PAGE_BYTES
 
 from ..datatypes.containers import PAGE_STEPS, Container, count_elements, replace
 from ..resp.errors import syntax_error

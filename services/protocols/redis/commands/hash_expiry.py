@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from mufakat_server.services.cache.layouts import DEADLINE_MS_MAX
+from mufakat_server.services.cache.replicated.layouts import DEADLINE_MS_MAX
 
 from ..datatypes.containers import count_elements
 from ..resp.numbers import at_least, integer

@@ -3,7 +3,8 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from mufakat_server.services.cache.layouts import (
+from mufakat_server.services.cache.replicated.collection import Collection, Page, Splice
+from mufakat_server.services.cache.replicated.layouts import (
     BY_FIELD,
     CHECKSUM_BYTES,
     FIELDS_END,
@@ -17,7 +18,6 @@ from mufakat_server.services.cache.layouts import (
     timed_key,
     with_sorted_keys,
 )
-from mufakat_server.services.cache.replicated.collection import Collection, Page, Splice
 
 from ..datatypes.containers import (
     FIND_STEPS,

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from mufakat_server.services.cache.layouts import (
+from mufakat_server.services.cache.replicated.layouts import (
     BITMAP,
     HASH,
     LIST,

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 from mufakat_server.common.settings.tokens import narrowed, page_in
 from mufakat_server.services.cache.databases import DATABASES, ESCAPE, escaped, key_in
 from mufakat_server.services.cache.key_scan import KeyScan
-from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.reading import wait_released, wait_settled
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.cache.replicated.layouts import type_of
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.cache.replicated.tables.checksum_order import CHECKSUMS, in_order
 from mufakat_server.services.cache.request_limits import limits_of

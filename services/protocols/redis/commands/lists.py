@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from mufakat_server.services.cache.layouts import LIST
+from mufakat_server.services.cache.replicated.layouts import LIST
 
 from ..blocking import blocks, pops
 from ..datatypes.containers import Container, accept, count_elements, pop_first, span

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from mufakat_server.services.cache.layouts import SET, hashed
+from mufakat_server.services.cache.replicated.layouts import SET, hashed
 
 from ..datatypes.containers import (
     Container,

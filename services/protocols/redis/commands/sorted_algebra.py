@@ -5,7 +5,7 @@ from math import isnan
 from operator import add
 from typing import Any
 
-from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, SET, type_of
+from mufakat_server.services.cache.replicated.layouts import CHECKSUM_BYTES, SET, type_of
 
 from ..datatypes.containers import Container, count_elements, hashed_all
 from ..resp.errors import syntax_error

@@ -4,7 +4,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import isnan
 from typing import Any
 
-from mufakat_server.services.cache.layouts import (
+from mufakat_server.services.cache.replicated.collection import Splice
+from mufakat_server.services.cache.replicated.collection_leaves import Found
+from mufakat_server.services.cache.replicated.layouts import (
     BY_MEMBER,
     BY_SCORE,
     CHECKSUM_BYTES,
@@ -14,8 +16,6 @@ from mufakat_server.services.cache.layouts import (
     score_bytes,
     score_of,
 )
-from mufakat_server.services.cache.replicated.collection import Splice
-from mufakat_server.services.cache.replicated.collection_leaves import Found
 
 from ..blocking import blocks, pops
 from ..datatypes.containers import (

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any
 
-from mufakat_server.services.cache.layouts import LIST, SET, SORTED_SET, type_of
+from mufakat_server.services.cache.replicated.layouts import LIST, SET, SORTED_SET, type_of
 
 from ..datatypes.containers import ELEMENT_BYTES, FIND_STEPS, Container, replace
 from ..resp.errors import syntax_error

@@ -3,7 +3,7 @@
 from itertools import islice
 from typing import Any
 
-from mufakat_server.services.cache.layouts import id_text
+from mufakat_server.services.cache.replicated.layouts import id_text
 
 from ..datatypes.containers import ReplyRoom
 from ..datatypes.streams import (

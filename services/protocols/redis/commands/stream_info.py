@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from mufakat_server.services.cache.layouts import NEVER_ACTIVE, id_text
+from mufakat_server.services.cache.replicated.layouts import NEVER_ACTIVE, id_text
 
 from ..datatypes.streams import ID_MAX, Group, Pending, Stream, listed
 from ..resp.errors import misused_subcommand

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from mufakat_server.services.cache.layouts import STREAM, id_text
+from mufakat_server.services.cache.replicated.layouts import STREAM, id_text
 
 from ..blocking import blocks
 from ..client_state.waiters import Demand, Wait

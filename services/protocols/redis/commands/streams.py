@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any
 
-from mufakat_server.services.cache.layouts import id_text
+from mufakat_server.services.cache.replicated.layouts import id_text
 
 from ..datatypes.containers import accept
 from ..datatypes.streams import ID_MAX, PART_MAX, State, Stream, id_of, interval_of

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY
+from mufakat_server.services.cache.replicated.layouts import type_of
 
 from ..datatypes.containers import count_elements
 from ..resp.errors import not_an_integer

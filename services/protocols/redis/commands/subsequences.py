@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
-from mufakat_server.services.cache.layouts import type_of
+from mufakat_server.services.cache.replicated.layouts import type_of
 
 from ..datatypes.containers import count_elements
 from ..resp.numbers import integer, options

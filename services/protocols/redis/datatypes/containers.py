@@ -9,9 +9,9 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, hashed
 from mufakat_server.services.cache.replicated.collection import Page, Splice, size_of
 from mufakat_server.services.cache.replicated.collection_leaves import Found
+from mufakat_server.services.cache.replicated.layouts import CHECKSUM_BYTES, hashed
 
 from ..resp.glob_patterns import PAIRS_PER_STEP, glob
 from ..resp.numbers import scan_words

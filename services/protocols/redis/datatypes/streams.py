@@ -1,5 +1,5 @@
 """Reads and changes a Redis stream. One list, sorted by key, stores its entries, consumer groups, pending entries and
-metadata (see `services.cache.layouts`). An entry id is the integer `milliseconds << 64 | sequence number`."""
+metadata (see `cache.replicated.layouts`). An entry id is the integer `milliseconds << 64 | sequence number`."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import groupby
@@ -8,7 +8,8 @@ from typing import Any, NamedTuple
 from msgspec import Struct
 
 from mufakat_server.common.wire import known_unpacker, pack_known
-from mufakat_server.services.cache.layouts import (
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.layouts import (
     CONSUMER,
     ENTRY,
     GROUP,
@@ -23,7 +24,6 @@ from mufakat_server.services.cache.layouts import (
     unpack_consumer,
     unpack_fields,
 )
-from mufakat_server.services.cache.replicated.collection import Collection
 
 from ..resp.replies import RedisError
 from ..staging.changes import StagedChanges

@@ -8,9 +8,9 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import Any
 
-from mufakat_server.services.cache.layouts import CONSUMER
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE
+from mufakat_server.services.cache.replicated.layouts import CONSUMER
 from mufakat_server.services.cache.replicated.line import Line
 
 from ..staging.changes import StagedChanges

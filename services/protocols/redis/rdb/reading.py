@@ -7,7 +7,7 @@ from math import inf, isnan, nan
 from string import ascii_lowercase, ascii_uppercase, digits
 from typing import NoReturn
 
-from mufakat_server.services.cache.layouts import DEADLINE_MS_MAX
+from mufakat_server.services.cache.replicated.layouts import DEADLINE_MS_MAX
 
 from .errors import Skippable, Unsupported
 from .packed import read_intset, read_listpack, read_ziplist, read_zipmap

@@ -1,4 +1,4 @@
-"""Converts between plain values and the layouts in which the cache stores them (`services.cache.layouts`)."""
+"""Converts between plain values and the layouts in which the cache stores them (`cache.replicated.layouts`)."""
 
 from collections.abc import Collection as Sized
 from collections.abc import Iterator
@@ -7,9 +7,15 @@ from sys import maxsize
 from typing import Any
 
 from mufakat_server.common.wire import known_unpacker, pack_known
-from mufakat_server.services.cache import layouts
-from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, DEADLINE_BYTES, ID_BYTES, SCORE_BYTES, hashed
+from mufakat_server.services.cache.replicated import layouts
 from mufakat_server.services.cache.replicated.collection import Collection, Page, size_of
+from mufakat_server.services.cache.replicated.layouts import (
+    CHECKSUM_BYTES,
+    DEADLINE_BYTES,
+    ID_BYTES,
+    SCORE_BYTES,
+    hashed,
+)
 from mufakat_server.services.cache.replicated.limits import COLLECTION_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES
 
 from ..resp.values import from_json, to_json

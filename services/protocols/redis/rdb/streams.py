@@ -14,7 +14,7 @@ The entries are stored in *nodes*. A node is a base id and a listpack with these
 import struct
 from collections.abc import Iterator
 
-from mufakat_server.services.cache.layouts import ID_BYTES, NEVER_ACTIVE
+from mufakat_server.services.cache.replicated.layouts import ID_BYTES, NEVER_ACTIVE
 
 from .meter import Meter
 from .packed import DISPUTED_LENGTHS, listpack_bytes, read_listpack

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.layouts import TIMED_HASH
 from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.layouts import TIMED_HASH
 from mufakat_server.services.cache.replicated.line import Line
 
 from .changes import StagedChanges

@@ -16,7 +16,6 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH, TIMED_HASH
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.reading import Row, SupersededLine
 from mufakat_server.services.cache.replicated.collection import Collection, Splice
@@ -28,6 +27,7 @@ from mufakat_server.services.cache.replicated.commands import (
     TRANSIENT,
     Message,
 )
+from mufakat_server.services.cache.replicated.layouts import BITMAP, HASH, SMALL_HASH, TIMED_HASH
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.cache.replicated.tables.scripts import FLUSH, digest_of
 from mufakat_server.services.cache.request_limits import limits_of

@@ -4,8 +4,14 @@ Only the leader removes a field, by its own wall clock and with an ordinary writ
 its replica passes the command to the leader. So once a client has seen a field expire, no node returns it again.
 """
 
-from mufakat_server.services.cache.layouts import BY_DEADLINE, BY_FIELD, DEADLINE_BYTES, FIELDS_END, timed_key
 from mufakat_server.services.cache.replicated.collection import Collection, Splice
+from mufakat_server.services.cache.replicated.layouts import (
+    BY_DEADLINE,
+    BY_FIELD,
+    DEADLINE_BYTES,
+    FIELDS_END,
+    timed_key,
+)
 
 #: Limits for the fields that are removed without a pause: their number, and the total length of their names.
 REMOVED_MAX, REMOVED_BYTES_MAX = 200, 256 << 10

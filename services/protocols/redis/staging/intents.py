@@ -10,11 +10,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache.layouts import LIST, STREAM
 from mufakat_server.services.cache.local.parts import local_cache
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import BOOKKEEPING, DRAINING, ENQUEUING, KEEP_EXPIRY, STORING
 from mufakat_server.services.cache.replicated.eviction_policies import RESERVE_DIVISOR
+from mufakat_server.services.cache.replicated.layouts import LIST, STREAM
 
 from .drafts import Draft
 from .types import StagedChange

@@ -47,8 +47,9 @@ def mark_of(store: Any) -> tuple[int, int, int]:
 
 def settings_version(store: Any, queue: str, group: str = "") -> str:
     """Returns the field `if_version` for the current state. The import is late, so that it finds the release."""
-    preconditions = import_module("mufakat_server.services.queue.inspection.preconditions")
-    return str(preconditions.settings_version(store.queues.get(queue), group))
+    package = "replicated.storage" if hasattr(store, "cutoffs") else "inspection"  # It has moved after 0.5.0.
+    module = import_module(f"mufakat_server.services.queue.{package}.preconditions")
+    return str(module.settings_version(store.queues.get(queue), group))
 
 
 class QueueWorkload(Workload):

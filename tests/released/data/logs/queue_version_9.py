@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from tests.released.data.logs.workload import SNAPSHOT, WALL_MS, Answer, Request, Step, request
+from tests.released.data.logs.workload import SNAPSHOT, WALL_MS, Answer, Request, Step, features_of, request
 
 #: One step of a sweep handles 1,000 messages.
 TWO_STEPS, THREE_STEPS = 1_010, 2_010
@@ -84,7 +84,7 @@ class QueueVersion9Script:
             dedup_id="id",
         )
         for now_ms in (WALL_MS + 1_000, WALL_MS + 2_000):
-            revision = self._machine.inner.store.schedules.get("report").revision
+            revision = features_of(self._machine).schedules.get("report").revision
             firing = ("report", revision, (now_ms - 500, now_ms), 0, now_ms, now_ms + 500)
             yield from (request("fire", firings=[firing], again_ms=now_ms), request("pop", queue="reports"))
 

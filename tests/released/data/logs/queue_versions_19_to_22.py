@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from tests.released.data.logs.queue import listed, mark_of, settings_version
-from tests.released.data.logs.workload import RISE, SNAPSHOT, WALL_MS, Case, Request, Step, request
+from tests.released.data.logs.workload import RISE, SNAPSHOT, WALL_MS, Case, Request, Step, features_of, request
 
 DAY_MS = 86_400_000
 #: The stored value of an unset `dead_ttl`.
@@ -111,7 +111,7 @@ class QueueCases:
 
     def _move_on(self, queue: str, count: int = 100, *, times: int = 1) -> Iterator[Step]:
         for _ in range(times):
-            move = next(iter(self._store.moves.of(queue)))
+            move = next(iter(features_of(self._machine).moves.of(queue)))
             yield request("move_on", steps=[(move.id, move.moved, count)])
 
     # Version 19
@@ -278,7 +278,7 @@ class QueueCases:
         yield from self._move_on("started failed")
         yield from (send, _take("started"), send, _schedule("runs", dedup_id="x", until_started=True))
         for day in range(1, 5):
-            now_ms, revision = WALL_MS + day * DAY_MS, self._store.schedules.get("runs").revision
+            now_ms, revision = WALL_MS + day * DAY_MS, features_of(self._machine).schedules.get("runs").revision
             firing = ("runs", revision, (now_ms,), 0, now_ms, now_ms + DAY_MS)
             yield from (request("fire", firings=[firing], again_ms=now_ms + 1_000), _take("runs") if day == 2 else 0)
 
@@ -296,7 +296,7 @@ class QueueCases:
         yield _take("some")
 
     def _continue_sweeps(self) -> list[Request]:
-        return [request("continue_sweep", sweep_id=each) for each in self._store.sweeps.running]
+        return [request("continue_sweep", sweep_id=each) for each in features_of(self._machine).sweeps.running]
 
     # Version 22
 
@@ -395,7 +395,7 @@ class QueueCases:
             yield from [request("config_group", queue="guarded", group="a", **fields, if_version=version)] * 2
         for fields in ({}, {"group": "a", "dedup_id": "x", "until_started": True}):
             yield _schedule("guarded", **fields)
-            version = self._store.schedules.get("guarded").version
+            version = features_of(self._machine).schedules.get("guarded").version
             yield from (
                 request("unschedule", name="guarded", if_version=each) for each in ("other", version, version)
             )

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from tests.released.data.logs.cache_version_9 import key_tag
-from tests.released.data.logs.workload import SNAPSHOT, WALL_MS, Request, Step, Workload, request
+from tests.released.data.logs.workload import SNAPSHOT, WALL_MS, Request, Step, Workload, features_of, request
 
 #: One step of a sweep handles 1,000 messages.
 TWO_STEPS = 1_010
@@ -77,7 +77,7 @@ def _skipped_runs(workload: Workload) -> Iterator[Step]:
         dedup_id="id",
     )
     for now_ms in (WALL_MS + 1_000, WALL_MS + 2_000):
-        revision = workload.machine.inner.store.schedules.get("report").revision
+        revision = features_of(workload.machine).schedules.get("report").revision
         firing = ("report", revision, (now_ms - 500, now_ms), 0, now_ms, now_ms + 500)
         yield request("fire", firings=[firing], again_ms=now_ms, headers=(b'{"n":"1"}', b'{"n":"2"}'))
         yield from (request("deq", queue="reports"), 300, SNAPSHOT)

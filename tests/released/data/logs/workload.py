@@ -33,6 +33,11 @@ Step = Request | list[Request] | int | Literal["snapshot"]
 Case = Iterator[Step | Literal["rise"]]
 
 
+def features_of(machine: Any) -> Any:
+    """Returns the object with the moves, schedules and sweeps of a queue group. Until 0.5.0, that is the store."""
+    return getattr(machine.inner, "features", machine.inner.store)
+
+
 class Workload:
     """Generates the commands of one service. As with real clients, later commands depend on earlier results."""
 

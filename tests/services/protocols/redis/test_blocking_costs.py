@@ -6,7 +6,6 @@ from unittest.mock import Mock
 import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.cache.layouts import LIST
 from mufakat_server.services.cache.replicated.commands import (
     KEEP_VALUE,
     ConditionalWrite,
@@ -17,6 +16,7 @@ from mufakat_server.services.cache.replicated.commands import (
     SetSubscriptions,
     decode,
 )
+from mufakat_server.services.cache.replicated.layouts import LIST
 from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, NAME_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.uploads import in_pieces
 from mufakat_server.services.protocols.redis.client_state import waiters

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from mufakat_server.services.cache.layouts import CONSUMER, STREAM, unpack_consumer
 from mufakat_server.services.cache.local.parts import local_cache
+from mufakat_server.services.cache.replicated.layouts import CONSUMER, STREAM, unpack_consumer
 from mufakat_server.services.protocols.redis.rdb import lzf
 from mufakat_server.services.protocols.redis.rdb.payloads import decode, encode
 from mufakat_server.services.protocols.redis.rdb.primitives import length_bytes

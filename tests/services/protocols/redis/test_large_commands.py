@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from mufakat_server.services.cache import layouts
+from mufakat_server.services.cache.replicated import layouts
 from mufakat_server.services.protocols.redis.staging import pacing
 from mufakat_server.services.protocols.redis.staging.changes import StagedChanges
 from mufakat_server.services.protocols.redis.table import COMMANDS

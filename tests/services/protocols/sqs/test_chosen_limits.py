@@ -4,7 +4,7 @@ import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.queue.config_bodies import ConfigBody, configure_of
+from mufakat_server.services.queue.api.config_bodies import ConfigBody, configure_of
 from tests.services.protocols.sqs.server import Sqs
 from tests.services.queue.server import queues
 

@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from mufakat_server.services.queue.replicated import delays
+from mufakat_server.services.queue.replicated.life_cycle import delays
 from tests.services.protocols.sqs.server import Sqs
 
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from mufakat_server.services.protocols.sqs.addresses import arn_of
-from mufakat_server.services.queue.moves.commands import MoveOn, Step
-from mufakat_server.services.queue.replicated.commands import Delete
+from mufakat_server.services.queue.replicated.model.commands import Delete
+from mufakat_server.services.queue.replicated.moves.commands import MoveOn, Step
 from tests.services.protocols.sqs.server import Sqs, code_of
 
 DEAD = {"SourceArn": arn_of("dead")}

@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 import aiohttp
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Configure
+from mufakat_server.services.queue.replicated.model.commands import Configure
 from tests.services.protocols.sqs.server import Sqs, code_of
 
 ALLOW = {"Effect": "Allow", "Principal": "*", "Action": "sqs:SendMessage", "Resource": "*"}

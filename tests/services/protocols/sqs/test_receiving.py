@@ -9,7 +9,7 @@ from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.protocols.sqs import deliveries
 from mufakat_server.services.queue.local import consuming
 from mufakat_server.services.queue.local.parts import local_queues
-from mufakat_server.services.queue.replicated.commands import Dequeue, EnqueueBatch, Receive
+from mufakat_server.services.queue.replicated.model.commands import Dequeue, EnqueueBatch, Receive
 from tests.helpers import eventually
 from tests.services.protocols.sqs.documented.queues import redrive
 from tests.services.protocols.sqs.server import code_of

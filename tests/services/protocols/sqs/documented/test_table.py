@@ -5,7 +5,7 @@ from botocore import xform_name
 from botocore.exceptions import ClientError
 
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.queue.moves.commands import MoveOn, Step
+from mufakat_server.services.queue.replicated.moves.commands import MoveOn, Step
 from tests.services.protocols.sqs.documented import ABSENT, API, GUIDE, ORIGIN, Error, messages, queues
 from tests.services.protocols.sqs.requests import MODEL
 from tests.services.protocols.sqs.server import ask, client_of

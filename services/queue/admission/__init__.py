@@ -1,1 +1,0 @@
-"""Decides whether a queue accepts a new message: capacity limits and deduplication."""

@@ -1,0 +1,1 @@
+"""The HTTP API of the queues: operations, request bodies, responses and listings."""

@@ -1,0 +1,1 @@
+"""The tasks that propose entries while this node is the leader."""

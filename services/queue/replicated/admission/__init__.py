@@ -1,0 +1,1 @@
+"""Decides whether new messages, queues and labels fit."""

@@ -1,0 +1,289 @@
+"""Checks the capacity limits for new messages, queues and labels.
+
+A check returns None, or an error result that says how to free space. It changes nothing. Dead letters do not take
+the space of their queue's other messages, so that a redrive has room for them. They have an allowance of their own
+(`dead_letters`).
+
+One stalled queue must not stop the others. So nearly empty queues may use a small reserve above each limit for all
+messages. The node adds the name of the largest queue to the error (`local.sending`), because only the node knows
+which names the client may see.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from itertools import chain
+from math import inf
+
+from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.versions import (
+    DEAD_KEPT_SINCE,
+    DISK_LIMIT_SINCE,
+    HASHED_IDS_SINCE,
+    MAKING_ROOM_SINCE,
+)
+
+from ..delivery.views import exception_bytes
+from ..indexes.dedup_windows import MESSAGE_ID_BYTES, DedupWindow
+from ..indexes.queue import Queue
+from ..model.limits import (
+    EXCEPTION_BYTES_MAX,
+    LABEL_BYTES_MAX,
+    LABEL_BYTES_PER_QUEUE_MAX,
+    LABEL_OVERHEAD_BYTES,
+    LARGE_PAYLOAD_BYTES,
+    MESSAGE_OVERHEAD_BYTES,
+    NEARLY_EMPTY_BYTES,
+    NEARLY_EMPTY_DIVISOR,
+    RESERVE_BYTES_MAX,
+    RESERVE_BYTES_MIN,
+    RESERVE_DIVISOR,
+    ROOM_IDLE_MS,
+)
+from ..model.results import ErrorResult, Limit, quota
+from ..model.settings import Labels, labels_bytes
+from ..storage.store import QueueStore
+from . import dead_letters, old
+
+#: `{queue name: (added messages, added bytes without their overhead)}`. The numbers may be negative.
+Wanted = Mapping[str, tuple[int, int]]
+
+#: The start of the error text if the messages of all queues are too large. That result has no code for its limit, and
+#: its log version has frozen it. So the text serves as the code, and must not change.
+TOTAL_EXCEEDED = "the messages of all queues would exceed the limit of"
+
+
+class Capacity:
+    def __init__(self, store: QueueStore, limits: Limits, needed_queues: Callable[[], set[str]]) -> None:
+        self._store = store
+        self._limits = limits
+        #: The current limits of the Raft group.
+        self._limit = limits.in_force
+        #: Returns the queues that must not make room for a new one, even if they are idle.
+        self._needed_queues = needed_queues
+
+    @property
+    def dead_bytes_max(self) -> float:
+        """The size above which dead letters are dropped."""
+        if self._store.version < DEAD_KEPT_SINCE:
+            return old.dead_bytes_max(self._limits)
+        return self._limit["dead_bytes_max"] if self._limits.is_set("dead_bytes_max") else inf
+
+    def check(self, wanted: Wanted, large_bytes: int) -> ErrorResult | None:
+        """Checks the space for `wanted`. `large_bytes` is the part of its bytes that large payloads take."""
+        store = self._store
+        error = self.check_queues(wanted)
+        if error is not None:
+            return error
+        for name, (count, _) in wanted.items():
+            # A job may always replace itself with one follow-up.
+            if count > 0 and name in store.queues and (error := self._check_dead_letters(store.queues[name])):
+                return error
+        sizes = wanted.values()
+        error = self._check_total(wanted, sum(each[0] for each in sizes), sum(each[1] for each in sizes), large_bytes)
+        for name, (count, size) in wanted.items():
+            queue = store.queues.get(name)
+            if error is not None or count < 0 or queue is None:
+                continue
+            if limit := queue.exceeded_limit(count, size, store.version):
+                error = self._full_error(queue, limit)
+        return error
+
+    def check_one(self, name: str, payload_bytes: int, details_bytes: int = 0) -> ErrorResult | None:
+        """Checks the space for one message."""
+        size = payload_bytes + details_bytes
+        large_bytes = payload_bytes if payload_bytes >= LARGE_PAYLOAD_BYTES else 0
+        queue = self._store.queues.get(name)
+        if queue is None:
+            return self.check({name: (1, size)}, large_bytes)
+        if (queue.dead_bytes or queue.settings.dead_letter_queue) and (error := self._check_dead_letters(queue)):
+            return error
+        error = self._check_total({name: (1, size)}, 1, size, large_bytes)
+        if error is None and (limit := queue.exceeded_limit(1, size, self._store.version)):
+            error = self._full_error(queue, limit)
+        return error
+
+    def _check_dead_letters(self, queue: Queue) -> ErrorResult | None:
+        usage = dead_letters.exceeded(self._store, queue)
+        return None if usage is None else quota(dead_letters.describe_excess(self._store, queue, usage))
+
+    def check_dedup_ids(self, ids: Mapping[str, list[str]], version: int) -> ErrorResult | None:
+        """Checks the space for new deduplication ids, by queue name. They are stored until `dedup_window` ends."""
+        if not ids:
+            return None
+        if version < HASHED_IDS_SINCE:
+            return old.check_text_ids(self._store, chain(*ids.values()))
+        total = self._store.dedup_bytes
+        for name, new in ids.items():
+            queue = self._store.queues.get(name)
+            window = DedupWindow() if queue is None or queue.dedup is None else queue.dedup.window
+            growth = window.hashed.growth(len(new), MESSAGE_ID_BYTES)
+            if window.bytes + growth > self._limit["dedup_bytes_per_queue_max"]:
+                return self._window_error("this queue", "dedup_bytes_per_queue_max")
+            total += growth
+        return self._window_error("all queues", "dedup_bytes_max") if total > self._limit["dedup_bytes_max"] else None
+
+    def _window_error(self, owner: str, limit: str) -> ErrorResult:
+        return quota(
+            f"the deduplication ids of {owner} would exceed the limit of {self._limit[limit]} bytes; retry later, "
+            f"shorten `dedup_window` with /queue/config, or raise `{limit}` with /admin/limits"
+        )
+
+    def check_labels(self, before: Labels, after: Labels) -> ErrorResult | None:
+        size = labels_bytes(after)
+        grown = size - labels_bytes(before)
+        if grown > 0 and size > LABEL_BYTES_PER_QUEUE_MAX:
+            return quota(
+                f"the labels of this queue would exceed the limit of {LABEL_BYTES_PER_QUEUE_MAX} bytes (each counts "
+                f"as its name, its value and {LABEL_OVERHEAD_BYTES} bytes); shorten the labels, or remove some by "
+                "setting them to null with /queue/config"
+            )
+        if grown > 0 and self._store.label_bytes + grown > LABEL_BYTES_MAX:
+            return quota(
+                f"the labels of all queues would exceed the limit of {LABEL_BYTES_MAX} bytes; remove some labels by "
+                "setting them to null with /queue/config"
+            )
+        return None
+
+    def check_exception(self, group: str) -> ErrorResult | None:
+        if self._store.dispatcher.usage.exception_bytes + exception_bytes(group) <= EXCEPTION_BYTES_MAX:
+            return None
+        return quota(
+            f"the exceptions of all queues would exceed the limit of {EXCEPTION_BYTES_MAX} bytes "
+            "(`exception_bytes_max`); remove some with `reset`"
+        )
+
+    def _check_total(self, wanted: Wanted, count: int, size: int, large_bytes: int) -> ErrorResult | None:
+        """Checks the limits for all messages. `count` and `size` are the sums of `wanted`."""
+        store, limit = self._store, self._limit
+        growth = count * MESSAGE_OVERHEAD_BYTES + size
+        # Only the memory limit counts the buckets. The loop below makes that distinction.
+        total = store.bytes + growth + store.dispatcher.usage.bucket_bytes
+        if total <= limit["bytes_max"] and total <= limit["disk_bytes_max"] and total <= limit["memory_bytes_max"]:
+            return None
+        if store.version < DISK_LIMIT_SINCE:
+            return self._total_error("bytes_max")
+        for name, used in total_usage(store).items():
+            added = growth - large_bytes if name == "memory_bytes_max" else growth
+            # The reserve can put the usage above the limit. A command that adds nothing must still succeed then.
+            if added <= 0 or used + added <= limit[name] or self._is_redundant(name):
+                continue
+            if not self._fits_reserve(wanted, used, added, name):
+                return self._total_error(name)
+        return None
+
+    def _is_redundant(self, name: str) -> bool:
+        """Returns True if the limit follows another one. The error must name that one, which the user can raise."""
+        return self._limits.followed(name, self._store.version) is not None
+
+    def _fits_reserve(self, wanted: Wanted, used: int, added: int, limit_name: str) -> bool:
+        """Returns True if the reserve above a limit has room, and all queues that grow are nearly empty."""
+        store, limit, has_failures = self._store, self._limit[limit_name], False
+        nearly_empty_bytes, own_bytes = min(limit // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES), 0
+        for name, (count, size) in wanted.items():
+            queue = store.queues.get(name)
+            if queue is not None and count * MESSAGE_OVERHEAD_BYTES + size > 0:
+                rate_bytes = queue.rate_bytes(store.version) if limit_name == "memory_bytes_max" else 0
+                if queue.bytes - queue.dead_bytes + rate_bytes > nearly_empty_bytes:
+                    return False
+                own_bytes += queue.bytes + rate_bytes
+                has_failures |= dead_letters.sizes_of(store, queue)[0] > nearly_empty_bytes
+        reserve = min(max(limit // RESERVE_DIVISOR, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
+        if has_failures and store.version >= DEAD_KEPT_SINCE:
+            # A queue whose messages all fail stays nearly empty. It must leave room for the healthy queues.
+            reserve //= 2
+        # The reserve only makes up for space that other queues have taken.
+        return used + added <= limit + reserve and own_bytes + added <= limit
+
+    def _total_error(self, name: str) -> ErrorResult:
+        others = f"dead letters use {self._store.dead_bytes} bytes"
+        if name == "memory_bytes_max" and (bucket_bytes := self._store.dispatcher.usage.bucket_bytes):
+            others += f", and the rates and holds of message groups {bucket_bytes}"
+        return quota(
+            f"{TOTAL_EXCEEDED} {self._limit[name]} bytes ({others}); consume or purge messages, or raise `{name}` "
+            "with /admin/limits"
+        )
+
+    def _full_error(self, queue: Queue, limit: Limit) -> ErrorResult:
+        """Returns the error result for a full queue."""
+        if limit == "max_messages":
+            return quota(
+                f"this queue would exceed its limit of {queue.settings.max_messages} messages (dead letters do not "
+                "count); consume or purge messages, or raise `max_messages` with /queue/config"
+            )
+        if rate_bytes := queue.rate_bytes(self._store.version):
+            return quota(
+                f"this queue would exceed its limit of {queue.settings.max_bytes} bytes, of which the rates and "
+                f"holds of its message groups take {rate_bytes}; retry later, consume or purge messages, or "
+                "raise `max_bytes` or `group_per_second` with /queue/config"
+            )
+        return quota(
+            f"this queue would exceed its limit of {queue.settings.max_bytes} bytes (each message counts as its "
+            f"content and {MESSAGE_OVERHEAD_BYTES} bytes; dead letters do not count); consume or purge messages, or "
+            "raise `max_bytes` with /queue/config"
+        )
+
+    def check_queues(self, names: Collection[str]) -> ErrorResult | None:
+        """Checks that the missing queues among `names` can be created. At the limit, each replaces an idle queue."""
+        if self._replaced_by(names) is not None:
+            return None
+        return quota(
+            f"the cluster allows at most {self._limit['queues_max']} queues; delete an unused queue with "
+            "/queue/delete, or raise `queues_max` with /admin/limits"
+        )
+
+    def make_room(self, names: Collection[str]) -> None:
+        """Deletes the idle queues that the missing queues among `names` replace. Call this after all checks."""
+        for name in self._replaced_by(names) or ():
+            self._store.forget(self._store.queues[name])
+
+    def _replaced_by(self, names: Collection[str]) -> list[str] | None:
+        """Returns the idle queues that must go before `names` can be created, or None if there are too few."""
+        store = self._store
+        new = [name for name in names if name not in store.queues]
+        # After the limit was lowered, the whole excess could be too large for one entry.
+        needed = min(len(store.queues) + len(new) - self._limit["queues_max"], len(new))
+        if needed <= 0:
+            return []
+        if store.version < MAKING_ROOM_SINCE:
+            return None
+        chosen = store.idle.oldest(needed, store.time_ms - ROOM_IDLE_MS, self._needed_queues().union(names))
+        return chosen if len(chosen) == needed else None
+
+
+def total_usage(store: QueueStore) -> dict[str, int]:
+    """Returns the usage of the limits for all messages, by name."""
+    in_memory = store.bytes - store.large_bytes + store.dispatcher.usage.bucket_bytes
+    return {"disk_bytes_max": store.bytes, "memory_bytes_max": in_memory, "bytes_max": store.bytes}
+
+
+def exceeded_total(result: CommandResult) -> str | None:
+    """Returns the name of the limit for all messages that has rejected a command, or None."""
+    detail = result.get("detail", "")
+    return detail.split("`")[1] if detail.startswith(TOTAL_EXCEEDED) else None
+
+
+def largest_queue(store: QueueStore, limit: str) -> str | None:
+    """Returns the queue that uses most of a limit for all messages, or None. Visits all queues.
+
+    A queue does not count its memory, so the overhead of its messages and its rates stand for that.
+    """
+
+    def size(queue: Queue) -> int:
+        if limit.startswith("memory"):
+            return len(queue) * MESSAGE_OVERHEAD_BYTES + queue.rate_bytes(store.version)
+        return queue.bytes
+
+    queue = max(store.queues.values(), key=size, default=None)
+    return queue.name if queue is not None and size(queue) else None
+
+
+def unset_max_bytes(limits: Limits, version: int) -> int:
+    """Returns the size that a queue without its own `max_bytes` can reach."""
+    return min(limits.value("disk_bytes_max", version), limits.value("bytes_max", version))
+
+
+def too_many_in_flight(queue: Queue) -> ErrorResult:
+    return quota(
+        f"this queue has {len(queue.in_flight)} messages in flight and allows no more; acknowledge some, or "
+        "raise `in_flight_per_queue_max` with /admin/limits"
+    )

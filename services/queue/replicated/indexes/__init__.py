@@ -1,0 +1,1 @@
+"""The state of one queue, and the data structures that order and find messages."""

@@ -1,0 +1,1 @@
+"""The values that all layers share: messages, settings, limits, commands and their results."""

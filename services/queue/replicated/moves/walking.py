@@ -1,0 +1,74 @@
+"""Finds the messages of a move that are not at the front of their queue. Only reads the state.
+
+The *walk* visits the waiting messages of all message groups by position, and then all messages by id. Both orders
+are the same on every replica, which is not true for the lanes. If a group's first message is in the scope, it goes
+before the visited one. So each group keeps its order, although the walk does not visit its active message in turn.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ..delivery import moving
+from ..indexes.queue import Queue
+from ..model.messages import Found
+from ..storage.store import QueueStore
+from .scope import MoveScope, Walk
+
+
+class Stretch(NamedTuple):
+    """The part of a walk that one step covers."""
+
+    #: The id of each message in the scope, and the place of the walk once that message has left.
+    found: list[tuple[int, Walk]]
+    #: The place after the stretch. None if the walk ends there.
+    end: Walk | None
+    scanned: int
+
+
+def look_ahead(store: QueueStore, queue: Queue, scope: MoveScope, count: int, scanned_max: int) -> Stretch:
+    """Returns the next stretch, which ends after `count` messages in the scope or `scanned_max` messages in all."""
+    found, scanned = [], 0
+    for scanned, (message_id, position, after_id) in enumerate(_places(store, queue, scope, scope.walk), 1):
+        if store.messages[message_id].queue == queue.name and included(store, queue, scope, message_id):
+            found.append((message_id, Walk(position, after_id)))
+        if len(found) >= count or scanned >= scanned_max:
+            return Stretch(found, Walk(position, after_id), scanned)
+    return Stretch(found, None, scanned)
+
+
+def _places(store: QueueStore, queue: Queue, scope: MoveScope, walk: Walk) -> Iterator[tuple[int, int, int]]:
+    """Yields the id of each message to visit, followed by the fields of the walk after it."""
+    position = walk.position
+    for following, message_id in moving.waiting_after(queue, scope.group, walk.position):
+        if following >= scope.before_id:
+            break
+        position = following
+        yield message_id, position, walk.after_id
+    if not scope.group:
+        for message_id, _ in store.messages.following(walk.after_id):
+            if message_id >= scope.before_id:
+                return
+            yield message_id, position, message_id
+
+
+def included(store: QueueStore, queue: Queue, scope: MoveScope, message_id: int) -> Found | None:
+    """Returns the message if it is still in the queue and in the scope."""
+    message = store.messages.get(message_id)
+    if message is None or message.queue != queue.name or store.is_leftover(message_id, message):
+        return None
+    return (message_id, message) if scope.includes(message_id, message) else None
+
+
+def next_in_order(store: QueueStore, queue: Queue, scope: MoveScope, visited: Found) -> Found | None:
+    """Returns the visited message, or the one that must leave before it. Returns None if its group is blocked."""
+    if not (group := visited[1].group):
+        return visited
+    if (first_id := moving.first_unless_blocked(store.dispatcher, queue, group)) is None:
+        return None
+    return included(store, queue, scope, first_id) or visited
+
+
+def is_blocked(store: QueueStore, queue: Queue, scope: MoveScope) -> bool:
+    """Returns True if the walk has stopped at a message whose group is still blocked."""
+    visited = included(store, queue, scope, scope.walk.blocked_id)
+    return visited is not None and next_in_order(store, queue, scope, visited) is None

@@ -1,0 +1,1 @@
+"""The store, which keeps all queues and messages consistent."""

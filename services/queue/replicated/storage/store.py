@@ -1,0 +1,503 @@
+"""The *store*: the data of the queue state machine, and the basic operations that change it.
+
+A message changes only in `add` (or `add_one`), `move` (or `deliver_plain`), `transfer` and `remove`. These keep the
+message table, the queue, the byte counts and the deadline calendar consistent. They also tell the dispatcher, and the
+queue's watchers. The package `life_cycle` decides when a message changes. Nothing here reads a clock: time is an
+argument.
+
+*Details* are a message's optional fields. A *redrive* makes dead letters ready again. An *entry* is a Raft log entry.
+"""
+
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from mufakat_server.common.structures.sorted_set import SortedSet
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.versions import (
+    AGES_SINCE,
+    MARKS_SINCE,
+    REQUEUE_SINCE,
+    STARTED_KEPT_SINCE,
+    USE_ORDER_SINCE,
+)
+
+from ..delivery.dispatcher import Dispatcher
+from ..indexes.deadlines import DeadlineCalendar
+from ..indexes.message_table import MessageTable
+from ..indexes.queue import Queue
+from ..model.commands import Enqueue
+from ..model.limits import LARGE_PAYLOAD_BYTES, LIMITS, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
+from ..model.messages import (
+    DATED_MS,
+    DEAD,
+    ENDLESS_MS,
+    IN_FLIGHT,
+    NO_DETAILS,
+    READY,
+    Consumer,
+    Consumers,
+    Details,
+    Exit,
+    Message,
+    new_message,
+)
+from ..model.settings import QueueSettings, labels_bytes
+from .cutoffs import NO_CUTOFF, Cutoff
+from .idle import IdleQueues
+from .popped import PoppedPayloads
+
+
+class QueueStore:
+    def __init__(self) -> None:
+        #: By name, in order of creation. From `USE_ORDER_SINCE` on, its first message moves a queue to the end.
+        self.queues: dict[str, Queue] = {}
+        self.messages = MessageTable()
+        self.popped = PoppedPayloads()
+        self.consumers = Consumers()
+        #: By queue name, also for deleted queues.
+        self.cutoffs: dict[str, Cutoff] = {}
+        #: Name of a deleted queue -> number of its leftovers. Derived from the messages.
+        self.leftovers: dict[str, int] = {}
+        self.idle = IdleQueues()
+        #: The limits of the Raft group. The state machine replaces this object with its own.
+        self.limits = Limits(LIMITS)
+        #: Sum of `Message.counted_bytes` over all messages.
+        self.bytes = 0
+        #: The part of `bytes` that large payloads take, whether this node has them in memory or on disk.
+        self.large_bytes = 0
+        #: The log version. Below `STORED_VERSION_SINCE`, it is that of the last entry, and 0 after a restore.
+        self.version = 0
+        #: The id of the next message. It never decreases.
+        self.next_id = 1
+        #: The receipt of the next delivery. It never decreases.
+        self.next_receipt = 1
+        #: The highest `Details.stamp` so far.
+        self.last_stamp = 0
+        #: The part of `bytes` that dead letters take.
+        self.dead_bytes = 0
+        #: `(source, queue)` -> number of messages in `queue` that failed in `source`. Derived from the messages.
+        self.by_source: dict[tuple[str, str], int] = {}
+        #: The `counted_bytes` and the `large_bytes` of the same messages.
+        self.bytes_by_source: dict[tuple[str, str], tuple[int, int]] = {}
+        #: Cluster time of the last entry. Cluster time is the clock that the leader writes into each entry.
+        self.time_ms = 0
+        self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
+        #: `(date_ms, id)` of the messages that are delayed until a date. Derived from the messages.
+        self.dates: SortedSet[tuple[int, int]] = SortedSet()
+        #: The time of each queue's next cleanup (`Queue.due_ms`), in which the module `expiry` removes expired items.
+        self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
+        #: Number of queues in `queue_calendar`.
+        self.queues_due = 0
+        #: The queues that this entry changed (a dict as an ordered set). Each gets a new `due_ms` after the command.
+        self.changed_queues: dict[Queue, None] = {}
+        #: The next full hour of cluster time, at which idle queues are deleted.
+        self.forget_at_ms = 0
+        #: True if the last entry did not delete all idle queues. The next entry continues.
+        self.has_more_idle = False
+        #: Number of expired messages that this entry may still drop. In older log versions, the limit is per command.
+        #: Deliveries under limits also use it up.
+        self.expiry_budget = 0
+        #: Bytes of the deduplication ids that are reserved for a time window, in all queues.
+        self.dedup_bytes = 0
+        #: Discarded containers. Freeing them takes time, so each entry frees only a few.
+        self.garbage: list[object] = []
+        #: Bytes of the labels of all queues.
+        self.label_bytes = 0
+        self.dispatcher = Dispatcher(self)
+
+    @property
+    def declared_bytes(self) -> int:
+        """The memory of all queues, their labels and their exceptions, without messages."""
+        return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.dispatcher.usage.exception_bytes
+
+    def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
+        """Adds a message to a queue and returns its id. Pass `message_id` for a message from another queue."""
+        if not message_id:
+            message_id = self.next_id
+            self.next_id = message_id + 1
+        if message.due_ms:
+            message = _without_running_ttl(context, queue, message)
+        self.messages.put(message_id, message)
+        queue.enter(message_id, message)
+        size = len(message.payload)
+        if size >= LARGE_PAYLOAD_BYTES:
+            self.large_bytes += size
+        size += MESSAGE_OVERHEAD_BYTES
+        if message.details is not None:
+            size += message.details.counted_bytes
+        if not queue.bytes:
+            self._end_emptiness(context, queue)
+        queue.bytes += size
+        self.bytes += size
+        queue.counters.enqueued += 1
+        if context.version >= MARKS_SINCE:
+            queue.counters.last_arrival = self.next_id + self.last_stamp
+        if queue.settings.message_ttl_ms:
+            self.changed_queues[queue] = None
+        if message.due_ms or message.expires_ms:
+            self._set_deadlines(message_id, message)
+            if context.version < REQUEUE_SINCE and message.state == READY and not message.deadline_ms:
+                # Nodes with log version 7 have a bug: a moved message that never expires gets the deadline 0, so the
+                # next entry drops it. Repeat the bug for older log versions, because all replicas must agree.
+                self.calendar.set(message_id, 0)
+        self.dispatcher.on_changed(queue, message_id, None, message)
+        for watcher in queue.watchers:
+            watcher.on_changed(queue, message_id, None, message)
+        if message.details is not None:
+            self._add_details(queue, message_id, message)
+        return message_id
+
+    def transfer(
+        self,
+        context: ApplyContext,
+        queue: Queue,
+        message_id: int,
+        message: Message,
+        to: Queue,
+        details: Details,
+        ttl_ms: int,
+        enqueued_ms: int,
+    ) -> None:
+        """Moves a message to the end of another queue, as a new message with the same id."""
+        self._leave(queue, message_id, message)
+        queue.counters.moved += 1
+        kept = self.requeued(context, details)
+        moved = new_message(to.name, enqueued_ms, message.payload, message.priority, 0, ttl_ms, kept)
+        if message_id < self.cutoffs.get(to.name, NO_CUTOFF).before_id:
+            moved = self._spared(moved)
+        if context.version >= MARKS_SINCE:
+            moved = self._stamped(moved)
+        self.add_one(context, to, moved, message_id)
+
+    def add(
+        self,
+        context: ApplyContext,
+        queue: Queue,
+        new: Sequence[Enqueue],
+        details: Sequence[Details | None] = (),
+        details_bytes: int = 0,
+    ) -> range:
+        """Adds several new messages to a queue and returns their ids.
+
+        `details` is empty or has one item per message, and `details_bytes` is their total `counted_bytes`. The
+        caller must have reserved the `dedup_id`s of the messages.
+        """
+        now_ms, name = context.time_ms, queue.name
+        messages = [
+            new_message(name, now_ms, each.payload, each.priority, each.delay_ms, each.ttl_ms, its_details)
+            for each, its_details in zip(new, details or (None,) * len(new), strict=True)
+        ]
+        messages = [_without_running_ttl(context, queue, each) if each.due_ms else each for each in messages]
+        ids = range(self.next_id, self.next_id + len(messages))
+        self.next_id = ids.stop
+        self.messages.put_run(ids, messages)
+        queue.enter_new(ids, messages)
+        lengths = [len(message.payload) for message in messages]
+        size = len(ids) * MESSAGE_OVERHEAD_BYTES + sum(lengths) + details_bytes
+        self.large_bytes += sum([each for each in lengths if each >= LARGE_PAYLOAD_BYTES])
+        if size and not queue.bytes:
+            self._end_emptiness(context, queue)
+        queue.bytes += size
+        self.bytes += size
+        queue.counters.enqueued += len(ids)
+        if ids and context.version >= MARKS_SINCE:
+            queue.counters.last_arrival = self.next_id + self.last_stamp
+        if queue.settings.message_ttl_ms:
+            self.changed_queues[queue] = None
+        for message_id, message in zip(ids, messages, strict=True):
+            if message.due_ms or message.expires_ms:
+                self._set_deadlines(message_id, message)
+        self.dispatcher.on_added(queue, ids, messages)
+        for watcher in queue.watchers:
+            for message_id, message in zip(ids, messages, strict=True):
+                watcher.on_changed(queue, message_id, None, message)
+        return ids
+
+    def _end_emptiness(self, context: ApplyContext, queue: Queue) -> None:
+        self.idle.discard(queue.name)
+        if not queue.counters.enqueued and context.version >= USE_ORDER_SINCE:
+            self.queues[queue.name] = self.queues.pop(queue.name)
+
+    def _set_deadlines(self, message_id: int, message: Message) -> None:
+        deadline_ms = message.deadline_ms
+        if deadline_ms:
+            self.calendar.set(message_id, deadline_ms)
+        if message.due_ms > DATED_MS:
+            self.dates.add((message.due_ms - DATED_MS, message_id))
+
+    def move(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
+        """Replaces the record `old` with `new`."""
+        if queue.name in self.cutoffs and new.state != old.state:
+            cutoff = self.cutoffs[queue.name]
+            stays_purged = cutoff.purges(message_id, old) and cutoff.purges(message_id, new)
+            if new.serial(message_id) < cutoff.before_id and not stays_purged:
+                new = self._spared(new)
+        if new.state != IN_FLIGHT and new.state != old.state and self.version >= MARKS_SINCE:
+            new = self._stamped(new)
+        if (old.due_ms or old.expires_ms) and (deadline_ms := old.deadline_ms):
+            self.calendar.clear(message_id, deadline_ms)
+        if old.due_ms > DATED_MS:
+            self.dates.remove((old.due_ms - DATED_MS, message_id))
+        if old.state == IN_FLIGHT and new.state != IN_FLIGHT:
+            queue.running.pop(message_id, None)
+        queue.leave(message_id, old)
+        self.messages.put(message_id, new)
+        queue.enter(message_id, new)
+        self.dispatcher.on_changed(queue, message_id, old, new)
+        for watcher in queue.watchers:
+            watcher.on_changed(queue, message_id, old, new)
+        if new.details is not old.details:
+            size = new.counted_bytes - old.counted_bytes
+            queue.bytes += size
+            self.bytes += size
+        if new.details is not None:
+            if new.details.dedup_id:
+                queue.ids.update(message_id, old, new)
+            self._count_for_source(new, 1)
+        if old.details is not None:
+            self._count_for_source(old, -1)
+        if old.consumer is not None:
+            self.consumers.remove_message(old.consumer)
+        if new.consumer is not None:
+            self.consumers.add_message(new.consumer)
+        if old.state == DEAD:
+            self.dead_bytes -= old.counted_bytes
+            self.changed_queues[queue] = None
+        elif new.state == DEAD:
+            self.dead_bytes += new.counted_bytes
+            self.changed_queues[queue] = None
+        elif queue.settings.message_ttl_ms:
+            self.changed_queues[queue] = None
+        if deadline_ms := new.due_ms if new.state == IN_FLIGHT else new.deadline_ms:
+            self.calendar.set(message_id, deadline_ms)
+
+    def deliver_plain(
+        self, queue: Queue, taken: Mapping[int, Message], due_ms: int, consumer: Consumer | None
+    ) -> dict[int, Message]:
+        """Like `move`, but faster for the messages from `Dispatcher.take_plain`. Returns their records in flight.
+        The queue must have no cutoff."""
+        delivered = {}
+        for receipt, (message_id, ready) in enumerate(taken.items(), self.next_receipt):
+            message = delivered[message_id] = ready.moved(IN_FLIGHT, due_ms, receipt, ready.deliveries + 1, consumer)
+            self.messages.put(message_id, message)
+            self.calendar.set(message_id, due_ms)
+        self.next_receipt += len(taken)
+        queue.enter_flight(taken)
+        if consumer is not None:
+            self.consumers.add_message(consumer, len(taken))
+        return delivered
+
+    def remove(self, queue: Queue | None, message_id: int, message: Message, why: Exit) -> None:
+        """Removes a message for ever. No other code does that. A leftover has no `queue`."""
+        self.messages.remove(message_id)
+        self._leave(queue, message_id, message)
+        if queue is None:
+            self._count_leftovers(message.queue, -1)
+            return
+        match why:
+            case "acknowledged":
+                queue.counters.acknowledged += 1
+            case "cancelled" | "purged":
+                queue.counters.purged += 1
+            case "expired":
+                queue.counters.expired += 1
+            case "dropped":
+                queue.counters.dead_dropped += 1
+
+    def _leave(self, queue: Queue | None, message_id: int, message: Message) -> None:
+        if (message.due_ms or message.expires_ms) and (deadline_ms := message.deadline_ms):
+            self.calendar.clear(message_id, deadline_ms)
+        if message.due_ms > DATED_MS:
+            self.dates.remove((message.due_ms - DATED_MS, message_id))
+        if message.consumer is not None:
+            self.consumers.remove_message(message.consumer)
+        size = len(message.payload)
+        if size >= LARGE_PAYLOAD_BYTES:
+            self.large_bytes -= size
+        size += MESSAGE_OVERHEAD_BYTES
+        if message.details is not None:
+            size += message.details.counted_bytes
+        self.bytes -= size
+        if queue is None:
+            return
+        if message.state == IN_FLIGHT:
+            queue.running.pop(message_id, None)
+        queue.leave(message_id, message)
+        self.dispatcher.on_changed(queue, message_id, message, None)
+        for watcher in queue.watchers:
+            watcher.on_changed(queue, message_id, message, None)
+        if message.details is not None:
+            self._drop_details(queue, message_id, message)
+        queue.bytes -= size
+        if not queue.bytes:
+            queue.empty_since_ms = self.time_ms
+            self.idle.update(queue)
+        if message.state == DEAD:
+            self.dead_bytes -= size
+            self.changed_queues[queue] = None
+        elif queue.settings.message_ttl_ms:
+            self.changed_queues[queue] = None
+
+    def is_expired(self, queue: Queue, message: Message) -> bool:
+        expires_ms = queue.expires_ms(message, self.version)
+        return expires_ms != 0 and expires_ms <= self.time_ms
+
+    def outlasts_ttl(self, message: Message) -> bool:
+        """Returns True if the expiry of a ready or delayed message makes it a dead letter, instead of removing it."""
+        return message.expires_ms > 0 and self.version >= STARTED_KEPT_SINCE and message.has_started
+
+    # Cutoffs
+
+    def _spared(self, message: Message) -> Message:
+        """Returns the message with a new serial, so that the running sweeps skip it."""
+        self.next_id += 1
+        return message.with_details(serial=self.next_id - 1)
+
+    def _stamped(self, message: Message) -> Message:
+        """Returns the message with a new stamp, so that all earlier marks exclude it."""
+        self.last_stamp += 1
+        return message.with_details(stamp=self.last_stamp)
+
+    def is_purged(self, message_id: int, message: Message) -> bool:
+        """Returns True if a running purge includes the message, but has not removed it yet."""
+        return self.cutoffs.get(message.queue, NO_CUTOFF).purges(message_id, message)
+
+    def is_leftover(self, message_id: int, message: Message) -> bool:
+        """Returns True if the queue of the message was deleted, even if a new queue has the same name."""
+        return message.serial(message_id) < self.cutoffs.get(message.queue, NO_CUTOFF).deleted
+
+    def abandon(self, queue: Queue) -> None:
+        """Deletes a queue that still has messages. The caller must set the cutoff that makes them leftovers."""
+        self._count_leftovers(queue.name, len(queue))
+        self.dead_bytes -= queue.dead_bytes
+        self.by_source = {pair: count for pair, count in self.by_source.items() if pair[1] != queue.name}
+        self.bytes_by_source = {pair: self.bytes_by_source[pair] for pair in self.by_source}
+        self.garbage += (*queue.take_parts(), *self.dispatcher.on_abandoned(queue))
+        self.forget(queue)
+
+    def _count_leftovers(self, name: str, change: int) -> None:
+        if count := self.leftovers.pop(name, 0) + change:
+            self.leftovers[name] = count
+
+    # Deduplication and message groups
+
+    def forget_recent_ids(self, queue: Queue) -> None:
+        """Releases the `dedup_id`s that the queue remembers for its deduplication time window."""
+        if queue.dedup is not None:
+            self.dedup_bytes -= queue.dedup.window.bytes
+            self.garbage += queue.dedup.window.clear()
+
+    def requeued(self, context: ApplyContext, details: Details) -> Details | None:
+        """Returns the details of a redriven or moved message, with a position at the end of its message group."""
+        if not details.group or context.version < REQUEUE_SINCE:
+            return None if details == NO_DETAILS else details
+        return msgspec.structs.replace(details, position=self.last_position())
+
+    def last_position(self) -> int:
+        """Returns a new position in a message group, which is behind all existing messages."""
+        self.next_id += 1
+        return self.next_id - 1
+
+    def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
+        assert message.details is not None, "the message has details"
+        self._count_for_source(message, 1)
+        if message.details.dedup_id:
+            queue.ids.update(message_id, None, message)
+
+    def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
+        assert message.details is not None, "the message has details"
+        self._count_for_source(message, -1)
+        if message.details.dedup_id:
+            queue.ids.update(message_id, message, None)
+
+    def _count_for_source(self, message: Message, change: int) -> None:
+        """Updates `by_source`. A message that has failed again is a dead letter of its current queue instead."""
+        if message.details is not None and (source := message.details.source) and message.state != DEAD:
+            pair = source, message.queue
+            size, large = self.bytes_by_source.pop(pair, (0, 0))
+            if count := self.by_source.pop(pair, 0) + change:
+                self.by_source[pair] = count
+                self.bytes_by_source[pair] = (
+                    size + change * message.counted_bytes,
+                    large + change * message.large_bytes,
+                )
+
+    def restore(self, queue: Queue | None, message_id: int, message: Message) -> None:
+        """Restores a message from a snapshot. The caller must tell `delivery`. A leftover has no `queue`."""
+        size = message.counted_bytes
+        self.messages.put(message_id, message)
+        self.bytes += size
+        self.large_bytes += message.large_bytes
+        if message.consumer is not None:
+            self.consumers.add_message(message.consumer)
+        self._set_deadlines(message_id, message)
+        if queue is None:
+            self._count_leftovers(message.queue, 1)
+            return
+        queue.enter(message_id, message)
+        queue.bytes += size
+        if message.details is not None:
+            self._add_details(queue, message_id, message)
+        if message.state == DEAD:
+            self.dead_bytes += size
+
+    def queue(self, name: str) -> Queue:
+        """Returns the queue, and creates it if necessary. Call `Capacity.make_room` before a creation."""
+        queue = self.queues.get(name)
+        if queue is None:
+            queue = self.queues[name] = Queue(name)
+            queue.empty_since_ms = self.time_ms
+            self.dispatcher.on_created(queue)
+            self.idle.update(queue)
+        return queue
+
+    def configure(self, context: ApplyContext, queue: Queue, settings: QueueSettings) -> None:
+        before = queue.settings
+        self.set(queue, settings)
+        self.dispatcher.on_configured(context, queue, before)
+
+    def set(self, queue: Queue, settings: QueueSettings) -> None:
+        """Like `configure`, for a restore, which does not tell the dispatcher."""
+        self.label_bytes += labels_bytes(settings.labels) - labels_bytes(queue.settings.labels)
+        if settings.dead_letter_queue != queue.settings.dead_letter_queue:
+            self.count_source(queue.settings.dead_letter_queue, -1)
+            self.count_source(settings.dead_letter_queue, 1)
+        queue.settings = settings
+        self.changed_queues[queue] = None
+
+    def count_source(self, name: str, change: int) -> None:
+        """Records that one more or one fewer schedule or queue sends to the queue `name`. "" means no queue."""
+        if name:
+            self.idle.count_source(name, change)
+            if name in self.queues:
+                self.idle.update(self.queues[name])
+
+    def forget(self, queue: Queue) -> None:
+        assert not queue.bytes, queue.name
+        del self.queues[queue.name]
+        self.idle.discard(queue.name)
+        self.garbage += self.dispatcher.on_deleted(queue)
+        self.count_source(queue.settings.dead_letter_queue, -1)
+        self.label_bytes -= labels_bytes(queue.settings.labels)
+        self.forget_recent_ids(queue)
+        self.changed_queues.pop(queue, None)
+        self.set_due(queue, 0)
+
+    def set_due(self, queue: Queue, due_ms: int) -> None:
+        """Sets the time at which `expiry` next checks the queue. 0 means never."""
+        if queue.due_ms:
+            self.queue_calendar.clear(queue.name, queue.due_ms)
+            self.queues_due -= 1
+        queue.due_ms = due_ms
+        if due_ms:
+            self.queue_calendar.set(queue.name, due_ms)
+            self.queues_due += 1
+
+
+def _without_running_ttl(context: ApplyContext, queue: Queue, delayed: Message) -> Message:
+    """Returns a new message whose `message_ttl` starts after its delay. At Amazon, retention includes the delay."""
+    if context.version < AGES_SINCE or queue.settings.is_sqs:
+        return delayed
+    return delayed.with_details(arrived_ms=ENDLESS_MS)

@@ -1,1 +1,0 @@
-"""Stores the messages and their payloads, and converts the state to snapshots and back."""
