@@ -14,7 +14,15 @@ import pytest
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.cache.local.invalidations import Invalidations
 from mufakat_server.services.cache.replicated import expiry_and_invalidation
-from mufakat_server.services.cache.replicated.commands import Delete, Fill, FillMany, Invalidate, Put, PutMany
+from mufakat_server.services.cache.replicated.commands import (
+    Delete,
+    Fill,
+    FillMany,
+    Invalidate,
+    Put,
+    PutMany,
+    SetSharing,
+)
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import Log
 
@@ -72,6 +80,17 @@ def test_tag_invalidation_waits_for_exactly_the_holders_of_its_lines(leader, mon
     invalidation = leader.apply(Invalidate("t"))
 
     assert leader.pending() == dict.fromkeys(("node1", "node2", "node4"), invalidation)
+
+
+@pytest.mark.catches("tag_ignores_a_new_sharer")
+def test_tag_invalidation_waits_for_a_sharer_that_entered_after_the_write(leader):
+    leader.apply(Put("k", b"1", "node1", tags=("t",)))
+    leader.apply(SetSharing("node2", is_sharing=True))
+    leader.applied = dict.fromkeys(leader.applied, leader.log.index)
+
+    invalidation = leader.apply(Invalidate("t"))
+
+    assert leader.pending() == {"node1": invalidation, "node2": invalidation}
 
 
 def test_tracking_stops_with_leadership_and_restarts_empty(leader):
