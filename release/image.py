@@ -8,14 +8,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from mufakat_server.services.tools.launcher.backends.docker_engine import detect_engine
+from mufakat_server.services.tools.launcher.backends.docker_engine import (
+    BASE_LOCAL,
+    BASE_VARIABLE,
+    detect_engine,
+    has_image,
+)
 from release.commands import ReleaseError, run, try_run, uninterrupted
 from release.repository import Plan
 
-BASE_VARIABLE = "MUFAKAT_BASE_IMAGE"
 BASE_DEFAULT = "python:3.14-slim"
-#: The image that `make base-image` builds.
-BASE_LOCAL = "mufakat-base:local"
 #: The target of make that downloads the dependencies for a build without access to PyPI.
 WHEELS = "docker/wheels/pip.conf"
 
@@ -29,10 +31,10 @@ def choose_base(plan: Plan) -> str:
     engine = detect_engine()
     if isinstance(engine, str):
         raise ReleaseError(f"The image cannot be built and tested, because {engine}.")
-    if _exists(name_of(plan)):
+    if has_image(name_of(plan)):
         raise ReleaseError(f"The image {name_of(plan)} already exists. Remove it: `docker image rm {name_of(plan)}`.")
-    base = os.environ.get(BASE_VARIABLE) or (BASE_DEFAULT if _exists(BASE_DEFAULT) else BASE_LOCAL)
-    if not _exists(base) and not (base == BASE_LOCAL and shutil.which("mmdebstrap")):
+    base = os.environ.get(BASE_VARIABLE) or (BASE_DEFAULT if has_image(BASE_DEFAULT) else BASE_LOCAL)
+    if not has_image(base) and not (base == BASE_LOCAL and shutil.which("mmdebstrap")):
         wanted = BASE_DEFAULT if base == BASE_LOCAL else base
         raise ReleaseError(f"The base image is not on this host. Fetch it: `docker pull {wanted}`.")
     return base
@@ -40,7 +42,7 @@ def choose_base(plan: Plan) -> str:
 
 def prepare(plan: Plan, source: Path, base: str) -> None:
     """Provides the base image and the wheels for the image of the clone `source`."""
-    if not _exists(base):
+    if not has_image(base):
         run("docker/base-image.sh", base, cwd=source)
     if base == BASE_LOCAL or (plan.root / WHEELS).exists():
         # make cannot handle a space in a path, so it reaches our environment through a relative link.
@@ -82,7 +84,3 @@ def _removed_afterwards(name: str) -> Iterator[None]:
     finally:
         with uninterrupted():
             try_run("docker", "image", "rm", name, cwd=Path("/"))
-
-
-def _exists(name: str) -> bool:
-    return bool(try_run("docker", "image", "inspect", "--format", "{{.Id}}", name, cwd=Path("/")))

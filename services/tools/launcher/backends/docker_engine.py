@@ -197,14 +197,14 @@ def _print_end(log_path: Path) -> None:
     print(f"These are the last lines of the output; see {log_path} for all of it.", file=sys.stderr, flush=True)
 
 
-def _has_image(name: str) -> bool:
+def has_image(name: str) -> bool:
     return _output(("docker", "image", "inspect", "--format", "{{.Id}}", name), CALL_TIMEOUT_SECONDS) is not None
 
 
 def build_advice(environ: Mapping[str, str]) -> str:
     """Returns the remedies for a failed build. A build downloads the base image and the packages."""
     base, make = environ.get(BASE_VARIABLE), f"`make base-image` in {COMPOSE_FOLDER.parent}"
-    if not base or not _has_image(base):
+    if not base or not has_image(base):
         missing = f"The image {base} ({BASE_VARIABLE}) is not on this host. " if base else ""
         choice = "" if base == BASE_LOCAL else f", and set {BASE_VARIABLE}={BASE_LOCAL}"
         return f"{missing}If Docker cannot reach its registry or PyPI, run {make}{choice}."
@@ -215,7 +215,7 @@ def build_advice(environ: Mapping[str, str]) -> str:
 
 def ensure_image(name: str) -> None:
     """Pulls the prebuilt image unless the engine already has it."""
-    if not _has_image(name):
+    if not has_image(name):
         try:
             call_docker("pull", "--quiet", name)
         except ClusterError as error:
