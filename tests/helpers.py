@@ -127,3 +127,9 @@ def count_instructions(call: Callable[[], Any]) -> int:
     finally:
         sys.settrace(before)
     return counted
+
+
+def admission_problem(replica) -> str:
+    """Returns why the replica is not admitted to its group, or ""."""
+    reason = replica.condition.admission_reason
+    return reason.text if reason else ""

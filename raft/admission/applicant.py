@@ -178,7 +178,7 @@ class Applicant:
         return None
 
     def _why_rejected(self, replies: Replies) -> Reason | None:
-        """Returns the reason why the group does not accept this node's data, or None if none is known."""
+        """Returns why the group does not accept this node's data, or None if no reply says that."""
         core = self._core
         found = _reasons_in(replies, REFUSED)
         if core.state.leader == NO_NODE:

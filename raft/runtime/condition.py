@@ -39,10 +39,6 @@ class Condition:
     #: The error for new requests after the replica has closed; None while it accepts requests.
     closed: RaftError | None = None
 
-    @property
-    def admission_problem(self) -> str:
-        return self.admission_reason.text if self.admission_reason else ""
-
     def fault_error(self) -> RaftError:
         """Returns the error that names this node's fault: a full disk, a stuck disk or a blocked link."""
         if self.is_disk_full:

@@ -1,6 +1,6 @@
 """A seeded story in a simulated cluster. Jobs end in every way, while their workers are stopped and disconnected.
 
-Each job records what it has done, and what was done to it. `problems_of` derives the expected fate of each message
+Each job records its actions and its interruptions. `problems_of` derives the expected final state of each message
 from these records, without the library's own rules.
 """
 

@@ -13,7 +13,7 @@ from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.errors import MembershipRefused, NoLeader, NotDone, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.group.membership import CHANGE_SECONDS_MAX
 from mufakat_server.raft.messaging.peer_messages import ADD, REMOVE, REPLACE, MemberChange
-from tests.helpers import eventually
+from tests.helpers import admission_problem, eventually
 from tests.raft.node.joining_group import AdmittingGroup
 
 
@@ -52,7 +52,7 @@ async def test_new_group_starts_when_enough_nodes_are_running(bootstrap, others,
     async with AdmittingGroup(leader_wait_ms=100, request_timeout_ms=200) as group:
         group.bootstrap = bootstrap
         first = group.run("a")
-        await eventually(lambda: reason in first.condition.admission_problem)
+        await eventually(lambda: reason in admission_problem(first))
         assert not first.condition.admitted and not first.status().ready
         with pytest.raises(NotDone, match="1 of 3 nodes"):
             await first.propose(b"x")
@@ -77,15 +77,15 @@ async def test_wiped_node_is_rejected_until_it_is_removed_and_added_again(group,
     await group.crash(wiped)
     group.wipe(wiped)
     node = group.run(wiped, joins_itself=joins_itself)
-    await eventually(lambda: f"mufakat member remove {wiped}" in node.condition.admission_problem)
+    await eventually(lambda: f"mufakat member remove {wiped}" in admission_problem(node))
     assert not node.condition.admitted and not node.status().ready
 
     await leader.membership.change(remove(wiped))
     if not joins_itself:
-        await eventually(lambda: "not a member of" in node.condition.admission_problem)
+        await eventually(lambda: "not a member of" in admission_problem(node))
         await leader.membership.change(add(wiped))
 
-    await eventually(lambda: node.core.is_voter and not node.condition.admission_problem)
+    await eventually(lambda: node.core.is_voter and not node.condition.admission_reason)
     assert await node.propose(b"y") == 2
 
 
@@ -104,7 +104,7 @@ async def test_replaced_member_returns_with_an_empty_disk_and_never_leaves_the_g
     await other.membership.change(MemberChange(REPLACE, node.id))
     node = group.run(node.id)
 
-    await eventually(lambda: node.core.is_voter and not node.condition.admission_problem)
+    await eventually(lambda: node.core.is_voter and not node.condition.admission_reason)
     assert await node.propose(b"y") == 2
     history = other.core.configurations
     assert all(node.id in history.at(index).members for index in range(begin, other.core.log.last_index + 1))
@@ -152,7 +152,7 @@ async def test_admitted_node_without_entries_does_not_help_to_create_a_new_group
     group.wipe("b")
     await eventually(lambda: late.core.state.leader == NO_NODE)
     wiped = group.run("b")
-    await eventually(lambda: "no leader that could admit it" in wiped.condition.admission_problem)
+    await eventually(lambda: "no leader that could admit it" in admission_problem(wiped))
 
     assert not wiped.condition.admitted
 
@@ -175,7 +175,7 @@ async def test_a_new_node_joins_as_a_learner_and_is_promoted_when_it_has_caught_
     await asyncio.gather(*(leader.propose(b"%d" % number) for number in range(300)))
     follower = await group.follower()
     newcomer = group.run("d", joins=True)
-    await eventually(lambda: "not a member of" in newcomer.condition.admission_problem)
+    await eventually(lambda: "not a member of" in admission_problem(newcomer))
 
     assert await follower.membership.change(add("d"))
 
@@ -199,7 +199,7 @@ async def test_a_node_that_was_removed_does_not_join_again_by_itself(group, lead
     await group.crash("d")
     restarted = group.run("d", joins=True, joins_itself=True)
 
-    await eventually(lambda: "not a member of" in restarted.condition.admission_problem)
+    await eventually(lambda: "not a member of" in admission_problem(restarted))
     assert "d" not in leader.core.configuration.members
 
 
@@ -216,7 +216,7 @@ async def test_nodes_set_to_join_restart_from_their_data_but_never_create_a_grou
     await group.crash(*group.ids)
     group.wipe("a", "b")
     emptied = [group.run(id, joins=True, joins_itself=True) for id in ("a", "b")]
-    await eventually(lambda: all("no leader" in node.condition.admission_problem for node in emptied))
+    await eventually(lambda: all("no leader" in admission_problem(node) for node in emptied))
     assert not any(node.condition.admitted for node in emptied)
 
 

@@ -455,7 +455,7 @@ class Run:
                 shown.append(
                     f"{node.name} {group} {replica.core.state.role.name.lower()} term {replica.core.state.term} "
                     f"applied {replica.applier.applied_index} of {replica.core.log.last_index} "
-                    f"{replica.condition.admission_problem}"
+                    f"{replica.condition.admission_reason or ''}"
                 )
         return "; ".join(shown)
 

@@ -8,6 +8,7 @@ from mufakat_server.raft.admission.answers import RETURNED_MS_MAX
 from mufakat_server.raft.core import founding
 from mufakat_server.raft.node.node import RaftNode
 from mufakat_server.services.simulation.world import mufakat_world
+from tests.helpers import admission_problem
 from tests.simulation.fixtures.heartbeats import FEW_HEARTBEATS
 from tests.simulation.fixtures.http_requests import acquire, ask
 
@@ -59,10 +60,10 @@ def test_two_lost_disks_while_the_survivor_is_unreachable(bootstrap, founds):
 
         assert [replica(world, name).condition.admitted for name in ("n1", "n2")] == [founds, founds]
         if not founds:
-            assert "n3" in replica(world, "n1").condition.admission_problem
+            assert "n3" in admission_problem(replica(world, "n1"))
             world.mend()
             world.sleep(WAIT_S)
-            assert "no leader that could admit it" in replica(world, "n1").condition.admission_problem
+            assert "no leader that could admit it" in admission_problem(replica(world, "n1"))
 
 
 def test_by_default_two_lost_disks_grant_no_lock_that_a_stopped_node_holds():
@@ -74,7 +75,7 @@ def test_by_default_two_lost_disks_grant_no_lock_that_a_stopped_node_holds():
         world.sleep(WAIT_S)
 
         assert world.leader("lock") is None
-        assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
+        assert "no reply from: n3." in admission_problem(replica(world, "n1"))
 
 
 @pytest.mark.catches("wiped_disk_takes_part_at_once")
@@ -113,7 +114,7 @@ def test_all_disks_are_empty(variable, value, reason):
         world.sleep(5)
 
         assert world.all_serve() == (not reason)
-        assert all(reason in replica(world, name).condition.admission_problem for name in world.nodes)
+        assert all(reason in admission_problem(replica(world, name)) for name in world.nodes)
 
 
 def test_empty_node_at_the_address_of_the_survivor_does_not_speak_for_it():
@@ -129,7 +130,7 @@ def test_empty_node_at_the_address_of_the_survivor_does_not_speak_for_it():
         wipe(world, "n1", "n2")
         world.sleep(5)
 
-        assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
+        assert "no reply from: n3." in admission_problem(replica(world, "n1"))
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -154,7 +155,7 @@ def test_wiped_member_stays_rejected_without_the_setting():
         wipe(world, "n2")
         world.sleep(WAIT_S)
 
-        assert "mufakat member remove n2" in replica(world, "n2").condition.admission_problem
+        assert "mufakat member remove n2" in admission_problem(replica(world, "n2"))
 
 
 def test_replacement_waits_until_all_other_voters_respond():
@@ -166,9 +167,7 @@ def test_replacement_waits_until_all_other_voters_respond():
         wipe(world, "n2")
         world.sleep(WAIT_S)
 
-        assert replica(world, "n2").condition.admission_problem.endswith(
-            "replaced automatically when n5 responds again"
-        )
+        assert admission_problem(replica(world, "n2")).endswith("replaced automatically when n5 responds again")
         assert len(replica(world, "n1").core.configuration.voters) == 5
         world.nodes["n5"].start()
         wait_bound(world, 5)
@@ -291,7 +290,7 @@ def test_added_member_with_data_prevents_a_new_group(node_count):
         wipe(world, "n1", "n2", "n3")
         world.sleep(WAIT_S)
 
-        assert "no leader that could admit it" in replica(world, "n1").condition.admission_problem
+        assert "no leader that could admit it" in admission_problem(replica(world, "n1"))
 
 
 @pytest.mark.parametrize("node_count", ["0", "4"])
@@ -305,7 +304,7 @@ def test_silent_added_member_prevents_a_new_group_until_it_is_empty(node_count):
 
         for name in ("n1", "n2", "n3"):
             assert not replica(world, name).condition.admitted
-            assert "no reply from: n4." in replica(world, name).condition.admission_problem
+            assert "no reply from: n4." in admission_problem(replica(world, name))
         wipe(world, "n4")
         wait_bound(world, 4)
 
@@ -324,7 +323,7 @@ def test_count_never_excuses_an_initial_member():
         wipe(world, "n1", "n2")
         world.sleep(WAIT_S)
 
-        assert "no reply from: n3." in replica(world, "n1").condition.admission_problem
+        assert "no reply from: n3." in admission_problem(replica(world, "n1"))
 
 
 # A second group
@@ -405,7 +404,7 @@ def test_evidence_of_the_group_outlasts_the_survivors_and_a_restart(wiped, survi
         world.sleep(8)
 
         assert not any(replica(world, name).condition.admitted for name in wiped)
-        reason = replica(world, "n1").condition.admission_problem
+        reason = admission_problem(replica(world, "n1"))
         assert all(f"`mufakat {command}" in reason for command in ("recover", "restore", "down --wipe"))
         wipe(world, *world.nodes)
         world.until_all_serve()
