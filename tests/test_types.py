@@ -10,6 +10,7 @@ import pytest
 pytestmark = pytest.mark.nightly
 
 ROOT = Path(__file__).parent.parent
+OPERATIONS = {"lock": "lock/operations.py", "queue": "queue/api/operations.py", "cache": "cache/operations.py"}
 #: `(service, correct code, misspelled code)`.
 MISTAKES = {
     "lock query": ("lock", "machine.status(key)", "machine.statsu(key)"),
@@ -31,8 +32,8 @@ MISTAKES = {
 def errors(tmp_path_factory) -> list[str]:
     """Runs mypy once, on copies of the operations that have all mistakes."""
     folder, shadows, files = tmp_path_factory.mktemp("types"), [], []
-    for service in ("lock", "queue", "cache"):
-        path = f"mufakat_server/services/{service}/{'api/' * (service == 'queue')}operations.py"
+    for service, name in OPERATIONS.items():
+        path = f"mufakat_server/services/{name}"
         source = (ROOT / path).read_text("utf-8")
         for _, correct, misspelled in (each for each in MISTAKES.values() if each[0] == service):
             assert source.count(correct) == 1, correct
@@ -50,4 +51,4 @@ def test_mypy_rejects_a_misspelled_name(errors, name):
     service, correct, misspelled = MISTAKES[name]
     (word,) = set(re.findall(r"\w+", misspelled)) - set(re.findall(r"\w+", correct))
 
-    assert [line for line in errors if f"/{service}/operations.py" in line and f'"{word}"' in line], errors
+    assert [line for line in errors if OPERATIONS[service] in line and f'"{word}"' in line], errors
