@@ -55,7 +55,7 @@ class Fork(subprocess.Popen):
         super().__init__([*map(str, words)], **options)
 
     def _execute_child(self, words, _executable, _preexec_fn, _close_fds, pass_fds, cwd, env, *further) -> None:
-        """Popen has no public way to replace the start, and keep its pipes and `communicate`."""
+        """Replaces only the start of the process. Popen has no public method for that."""
         pipes, has_own_session, environ = further[3:9], further[-2], os.environ if env is None else env
         descriptors = {number: number if each == -1 else each for number, each in enumerate(pipes[:1] + pipes[3::2])}
         descriptors |= {each: each for each in pass_fds}

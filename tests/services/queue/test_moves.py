@@ -11,8 +11,8 @@ from mufakat_server.services.queue.local.leader.moves import COUNT_MAX, RateLimi
 from mufakat_server.services.queue.replicated.model import commands
 from mufakat_server.services.queue.replicated.model.messages import Details
 from mufakat_server.services.queue.replicated.moves import state as moves
-from mufakat_server.services.queue.replicated.moves.apply import shortened
 from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.moves.old import shortened
 from mufakat_server.services.queue.replicated.moves.state import MoveRecord
 from tests.helpers import eventually
 from tests.services.cluster import Replica, SharedLog

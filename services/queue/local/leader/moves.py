@@ -15,8 +15,9 @@ from mufakat_server.services.base.replicated.replica import Replica
 
 from ...replica import features_of, store_of
 from ...replicated.machine import QueueMachine
-from ...replicated.moves.apply import is_blocked, shortened
+from ...replicated.moves.apply import is_blocked
 from ...replicated.moves.commands import MoveOn, Step
+from ...replicated.moves.old import shortened
 from ...replicated.moves.state import MoveRecord
 
 #: Maximum number of messages that one log entry moves. Moving one takes 20 us, or 100 us in a FIFO message group.

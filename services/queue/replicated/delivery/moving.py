@@ -39,7 +39,8 @@ def first_of_group(dispatcher: Dispatcher, queue: Queue, name: str) -> Found | N
 
 
 def find_waiting_groups(dispatcher: Dispatcher, context: ApplyContext, queue: Queue) -> None:
-    """Starts to tell the queue's `drain` all waiting groups, in bounded steps. Only limits hide one from `heads`."""
+    """Starts a recheck, which reports each waiting group to the queue's `drain`. Without limits, the `heads` already
+    reach all groups."""
     if queue.scopes is not None:
         dispatcher.group_turns.start_recheck(context, queue)
 
@@ -66,7 +67,8 @@ def has_held_up(dispatcher: Dispatcher, queue: Queue) -> bool:
 
 
 def are_held_up(dispatcher: Dispatcher, queue: Queue, count: int, before_id: int) -> bool:
-    """Returns True if taking the `heads` would not reach the `count` ready messages before a position."""
+    """Returns True if the move's remaining messages all wait for blocked groups. There are `count` of them, and
+    their positions are below `before_id`."""
     groups = queue.groups
     if groups is None or not has_held_up(dispatcher, queue):
         return False

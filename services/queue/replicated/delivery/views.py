@@ -91,20 +91,14 @@ def is_ordered(dispatcher: Dispatcher, queue: Queue, group: str) -> bool:
 def rival_priorities(dispatcher: Dispatcher, queue: Queue, group: str, *, of_queue: bool) -> Iterator[int]:
     """Yields the priorities of the ready messages that a message of `group` could overtake within its group. With
     `of_queue`, those of the messages that the queue offers follow."""
-    groups = queue.groups
-    if (
-        groups is not None
-        and (ready := groups.ready_of(group)) is not None
-        and not is_ordered(dispatcher, queue, group)
-    ):
+    groups, messages = queue.groups, dispatcher.store.messages
+    ready = None if groups is None else groups.ready_of(group)
+    if groups is not None and ready is not None and not is_ordered(dispatcher, queue, group):
         yield from ready.priorities()
         if ready.active:
-            yield dispatcher.store.messages[groups.id_at(ready.active)].priority
+            yield messages[groups.id_at(ready.active)].priority
     if of_queue:
-        yield from (
-            dispatcher.store.messages[each].priority
-            for each in queue.lanes.heads(dispatcher.store.messages, both=False)
-        )
+        yield from (messages[each].priority for each in queue.lanes.heads(messages, both=False))
 
 
 # The limits

@@ -14,7 +14,7 @@ TextId = tuple[int, int, str]
 
 
 class TextWindow:
-    """Has the methods of `DedupWindow`."""
+    """The part of a `DedupWindow` that is stored as text."""
 
     __slots__ = ("_by_text", "bytes", "ids")
 

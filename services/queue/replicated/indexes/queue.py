@@ -52,20 +52,20 @@ class QueueCounters(msgspec.Struct):
 
 
 class Watcher(Protocol):
-    """The state of a feature that follows the messages of a queue. It does not see those that a delete abandons."""
+    """Follows the messages of a queue for a feature. It is not told about the leftovers of a deleted queue."""
 
     def on_changed(self, queue: Queue, message_id: int, old: Message | None, new: Message | None) -> None:
         """Called after each change of a message, like `Dispatcher.on_changed`. It must change no message."""
 
 
 class Drain(Protocol):
-    """The state of a feature that takes ready messages from a queue, but is no consumer."""
+    """Lets a feature that removes ready messages, such as a move, affect their order."""
 
     def note_waiting(self, group: str, first_position: int) -> None:
         """Called for a changed message group with held-up messages, in a queue with limits."""
 
     def goes_first(self, queue: Queue, message_id: int, message: Message) -> bool:
-        """Returns True if this next message of its group must go ahead of those that wait for their turn."""
+        """Returns True if the message must go to the front of its lane when its group offers it."""
 
 
 class Queue:

@@ -46,12 +46,46 @@ def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_D
 
     `max_bytes` is shown for a queue that has no such setting of its own.
     """
-    queue = store.queues.get(name)
-    return _described(store, Queue(name) if queue is None else queue, now_ms, max_bytes)
+    queue = store.queues[name] if name in store.queues else Queue(name)
+    counters, dead_usage = queue.counters, fullest(store, queue, store.version)
+    limits = views.limit_counts(queue, now_ms)
+    snoozed = None if queue.snoozes is None else queue.snoozes.longest(now_ms)
+    return QueueState(
+        queue=queue.name,
+        ready=queue.ready,
+        held_up=queue.held_up,
+        in_flight=len(queue.in_flight),
+        delayed=len(queue.delayed),
+        dead=len(queue.dead),
+        dead_elsewhere=dead_elsewhere(store, queue),
+        oldest_age_s=_seconds_since(oldest_ready_ms(store, queue), now_ms),
+        oldest_running_s=oldest_running_s(queue, now_ms),
+        longest_snoozed_s=None if snoozed is None else snoozed[0] / 1000,
+        longest_snoozed_id=None if snoozed is None else str(snoozed[1]),
+        limited_by=limited_by(store, queue, now_ms),
+        held_for_s=limits.held_for_s,
+        exceptions=limits.exceptions,
+        groups_waiting_for_rate=limits.waiting_for_rate,
+        bytes=queue.shown_bytes,
+        rate_bytes=queue.rate_bytes(store.version),
+        dead_bytes=queue.dead_bytes,
+        dead_fullness=0.0 if dead_usage is None else dead_usage.ratio,
+        enqueued_total=counters.enqueued,
+        delivered_total=counters.delivered,
+        redelivered_total=counters.redelivered,
+        acknowledged_total=counters.acknowledged,
+        expired_total=counters.expired,
+        dead_lettered_total=counters.dead_lettered,
+        dead_dropped_total=counters.dead_dropped,
+        purged_total=counters.purged,
+        moved_total=counters.moved,
+        skipped_runs_total=counters.skipped_runs,
+        settings=_settings(queue.settings, max_bytes, store.version),
+    )
 
 
 def rows(store: QueueStore, names: Iterable[str], now_ms: int, max_bytes: int) -> Iterator[QueueState]:
-    return (_described(store, store.queues[name], now_ms, max_bytes) for name in names if name in store.queues)
+    return (describe(store, name, now_ms, max_bytes) for name in names if name in store.queues)
 
 
 def deliverable(store: QueueStore, name: str) -> int:
@@ -138,44 +172,6 @@ def _oldest_ready(store: QueueStore, queue: Queue) -> Message | None:
         return None
     heads = views.oldest_ids(store.dispatcher, queue, with_held_up=True)
     return min((store.messages[head] for head in sorted(heads)), key=attrgetter("ready_ms"))
-
-
-def _described(store: QueueStore, queue: Queue, now_ms: int, max_bytes: int) -> QueueState:
-    counters, dead_usage = queue.counters, fullest(store, queue, store.version)
-    limits = views.limit_counts(queue, now_ms)
-    snoozed = None if queue.snoozes is None else queue.snoozes.longest(now_ms)
-    return QueueState(
-        queue=queue.name,
-        ready=queue.ready,
-        held_up=queue.held_up,
-        in_flight=len(queue.in_flight),
-        delayed=len(queue.delayed),
-        dead=len(queue.dead),
-        dead_elsewhere=dead_elsewhere(store, queue),
-        oldest_age_s=_seconds_since(oldest_ready_ms(store, queue), now_ms),
-        oldest_running_s=oldest_running_s(queue, now_ms),
-        longest_snoozed_s=None if snoozed is None else snoozed[0] / 1000,
-        longest_snoozed_id=None if snoozed is None else str(snoozed[1]),
-        limited_by=limited_by(store, queue, now_ms),
-        held_for_s=limits.held_for_s,
-        exceptions=limits.exceptions,
-        groups_waiting_for_rate=limits.waiting_for_rate,
-        bytes=queue.shown_bytes,
-        rate_bytes=queue.rate_bytes(store.version),
-        dead_bytes=queue.dead_bytes,
-        dead_fullness=0.0 if dead_usage is None else dead_usage.ratio,
-        enqueued_total=counters.enqueued,
-        delivered_total=counters.delivered,
-        redelivered_total=counters.redelivered,
-        acknowledged_total=counters.acknowledged,
-        expired_total=counters.expired,
-        dead_lettered_total=counters.dead_lettered,
-        dead_dropped_total=counters.dead_dropped,
-        purged_total=counters.purged,
-        moved_total=counters.moved,
-        skipped_runs_total=counters.skipped_runs,
-        settings=_settings(queue.settings, max_bytes, store.version),
-    )
 
 
 def _settings(settings: QueueSettings, max_bytes: int, version: int) -> Settings:

@@ -1,4 +1,4 @@
-"""Log commands of the queue service, by the rules of `Command`. The module `handlers` lists their handlers.
+"""Log commands of the queue service, by the rules of `Command`. The module `handlers` says where each is applied.
 
 Times are in milliseconds. Message ids are integers (decimal strings in the API). Payloads are JSON text and are
 never parsed. A receipt identifies one delivery of a message; None means the current delivery.

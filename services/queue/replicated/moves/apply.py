@@ -123,14 +123,6 @@ def is_blocked(store: QueueStore, move: MoveRecord) -> bool:
     return (scope := scope_of(queue)) is not None and steps.is_blocked(store, queue, scope)
 
 
-def shortened(store: QueueStore, moves: Moves, step: Step) -> Step:
-    """Returns the step that the leader may propose in place of `step`."""
-    move = moves.get(step.move_id)
-    if move is None or move.has_scope:
-        return step
-    return step._replace(count_max=old.shortened(store, move, step.count_max))
-
-
 def needed_queues(store: QueueStore, moves: Moves) -> set[str]:
     """Returns the sources and the targets of the running moves."""
     names = {name for each in moves.running() for name in (each.said.queue, each.said.to)}

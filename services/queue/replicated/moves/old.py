@@ -20,9 +20,9 @@ from ..delivery import moving
 from ..indexes.queue import Queue
 from ..storage.store import QueueStore
 from . import steps
-from .commands import Move
+from .commands import Move, Step
 from .scope import MoveScope
-from .state import MoveRecord
+from .state import MoveRecord, Moves
 from .transfer import transfer
 
 
@@ -46,16 +46,17 @@ def is_blocked(store: QueueStore, queue: Queue) -> bool:
     return queue.ready == queue.held_up and moving.has_held_up(store.dispatcher, queue)
 
 
-def shortened(store: QueueStore, move: MoveRecord, count: int) -> int:
-    """Keeps a step of a move without a scope from reaching a blocked message group. It would end there too early."""
-    queue = store.queues.get(move.said.queue)
+def shortened(store: QueueStore, moves: Moves, step: Step) -> Step:
+    """Keeps a step from reaching a blocked message group. A move without a scope would end there too early."""
+    move = moves.get(step.move_id)
+    queue = None if move is None or move.has_scope else store.queues.get(move.said.queue)
     if queue is None or not queue.held_up or not (queue.in_flight or queue.delayed):
-        return count
-    return min(count, queue.ready - queue.held_up)
+        return step
+    return step._replace(count_max=min(step.count_max, queue.ready - queue.held_up))
 
 
 class WalklessScope(MoveScope):
-    """Uses no field from `walk` on."""
+    """The scope of a move that began before `WALK_SINCE`. `walk` and the later fields keep their defaults."""
 
     def rows(self, groups_max: int) -> list[list[Any]]:
         """Omits the fields that the releases of its log version cannot read."""

@@ -43,7 +43,7 @@ def run_step(
 
 
 def with_progress(move: MoveRecord, scope: MoveScope) -> MoveRecord:
-    """Returns the move after a step, which has completed it if its scope is empty."""
+    """Returns the move with its count after a step. The move is completed if no message of its scope is ready."""
     move = replace(move, count=max(0 if scope.is_selective else move.count, move.moved + scope.ready))
     return move if scope.ready or move.trouble else replace(move, state="completed")
 
@@ -69,7 +69,7 @@ def _first_of_group(store: QueueStore, queue: Queue, scope: MoveScope, name: str
 
 
 def _first_of_waiting_groups(store: QueueStore, queue: Queue, scope: MoveScope) -> Found | None:
-    """Also forgets the waiting groups that have no message to move, as far as the entry's budget allows."""
+    """Returns the next message of a waiting group. Forgets the groups that have none, within the entry's budget."""
     while scope.waiting_groups and (name := scope.waiting_groups.first()) is not None and store.expiry_budget > 0:
         if found := _first_of_group(store, queue, scope, name):
             return found

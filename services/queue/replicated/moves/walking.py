@@ -28,7 +28,7 @@ class Stretch(NamedTuple):
 def look_ahead(store: QueueStore, queue: Queue, scope: MoveScope, count: int, scanned_max: int) -> Stretch:
     """Returns the next stretch, which ends after `count` messages in the scope or `scanned_max` messages in all."""
     found, scanned = [], 0
-    for scanned, (message_id, position, after_id) in enumerate(_places(store, queue, scope, scope.walk), 1):
+    for scanned, (message_id, position, after_id) in enumerate(_places(store, queue, scope), 1):
         if store.messages[message_id].queue == queue.name and included(store, queue, scope, message_id):
             found.append((message_id, Walk(position, after_id)))
         if len(found) >= count or scanned >= scanned_max:
@@ -36,9 +36,9 @@ def look_ahead(store: QueueStore, queue: Queue, scope: MoveScope, count: int, sc
     return Stretch(found, None, scanned)
 
 
-def _places(store: QueueStore, queue: Queue, scope: MoveScope, walk: Walk) -> Iterator[tuple[int, int, int]]:
+def _places(store: QueueStore, queue: Queue, scope: MoveScope) -> Iterator[tuple[int, int, int]]:
     """Yields the id of each message to visit, followed by the fields of the walk after it."""
-    position = walk.position
+    walk, position = scope.walk, scope.walk.position
     for following, message_id in moving.waiting_after(queue, scope.group, walk.position):
         if following >= scope.before_id:
             break

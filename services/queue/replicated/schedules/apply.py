@@ -92,8 +92,8 @@ def fire(
         headers = [*islice(all_headers, len(firing.due))]
         before = schedules.get(firing.name)
         if before is not None and before.revision == firing.revision:
-            after = _fired(store, capacity, context, before, firing, headers, command.again_ms)
-            schedules.put(replace(after, revision=schedules.new_revision()))
+            revision = schedules.new_revision()
+            schedules.put(_fired(store, capacity, context, before, revision, firing, headers, command.again_ms))
     context.spend(len(command.firings))
     return {"ok": True}
 
@@ -103,11 +103,12 @@ def _fired(
     capacity: Capacity,
     context: ApplyContext,
     before: Scheduled,
+    revision: int,
     firing: Firing,
     headers: list[bytes],
     again_ms: int,
 ) -> Scheduled:
-    spec, revision, fired, refused = before.said, before.revision, before.fired, before.refused
+    spec, fired, refused = before.said, before.fired, before.refused
     settled_ms, last_ms, outcome, skipped = before.settled_ms, before.last_ms, before.outcome, before.skipped
     fields = (spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms)
     context.spend(len(firing.due))

@@ -1,4 +1,4 @@
-"""The *cutoff* of a queue separates the messages that a running purge, delete or redrive affects from the others.
+"""The *cutoff* of a queue decides which messages a running purge, delete or redrive affects.
 
 Such a command takes several log entries. Its `before_id` excludes new messages. But an old id can also enter the
 queue or the state later, for example by a move or a nack. Such a message takes the next unused id as its *serial*.
@@ -17,7 +17,7 @@ from ..model.messages import Message
 
 
 class Cutoff(Struct):
-    """Serials below which messages are affected, or 0. Snapshots omit them, so their owner sets them again."""
+    """A message is affected if its serial is below the number. Snapshots omit cutoffs, because sweeps imply them."""
 
     #: For any running command.
     before_id: int = 0
@@ -33,5 +33,5 @@ class Cutoff(Struct):
         return message.serial(message_id) < max(purged.get(("", state), 0), purged.get((message.group, state), 0))
 
 
-#: The cutoff of any other queue. Never change it.
+#: The cutoff of a queue without such a command. Never change it.
 NO_CUTOFF = Cutoff()

@@ -290,7 +290,7 @@ class QueueStore:
         return delivered
 
     def remove(self, queue: Queue | None, message_id: int, message: Message, why: Exit) -> None:
-        """Removes a message for ever. No other code does that. A leftover has no `queue`."""
+        """Removes a message. This is the only way out of the store. `queue` is None for a leftover."""
         self.messages.remove(message_id)
         self._leave(queue, message_id, message)
         if queue is None:
@@ -425,7 +425,7 @@ class QueueStore:
                 )
 
     def restore(self, queue: Queue | None, message_id: int, message: Message) -> None:
-        """Restores a message from a snapshot. The caller must tell `delivery`. A leftover has no `queue`."""
+        """Restores a message from a snapshot. The caller must tell `delivery`. `queue` is None for a leftover."""
         size = message.counted_bytes
         self.messages.put(message_id, message)
         self.bytes += size

@@ -63,5 +63,5 @@ def delete(store: QueueStore, context: ApplyContext, command: Delete) -> SweepRe
 
 
 def running_deletes(sweeps: Sweeps, name: str) -> list[SweepRecord]:
-    """Returns the running deletes of a queue that use `delete`. Stored data or a backup may still contain one."""
+    """Returns the queue's running deletes that follow the old rule. Stored data or a backup may contain one."""
     return [each for each in sweeps.of(name) if isinstance(each.next_step, Delete) and not each.has_scope]

@@ -44,7 +44,7 @@ class Sweeps:
         self.running: dict[int, SweepRecord] = {}
         self.ended: dict[int, SweepRecord] = {}
         self.last_id = 0
-        #: `QueueStore.cutoffs`. Each running sweep with a scope has a share in that of its queue.
+        #: `QueueStore.cutoffs`. The cutoff of a queue covers all its running sweeps that have a scope.
         self._cutoffs = cutoffs
 
     def get(self, sweep_id: int) -> SweepRecord | None:

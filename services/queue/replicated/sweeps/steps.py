@@ -99,7 +99,7 @@ def purge(store: QueueStore, context: ApplyContext, command: Purge, last_stamp: 
 
 
 def drop_all(store: QueueStore, context: ApplyContext, command: Delete) -> SweepResult:
-    """Runs a step of a delete on a queue that still exists. The caller deletes the queue itself.
+    """Removes the next messages of a queue for a delete. The caller then deletes the queue.
 
     Without `force`, the first step fails if messages are in flight.
     """
@@ -114,9 +114,11 @@ def drop_all(store: QueueStore, context: ApplyContext, command: Delete) -> Sweep
 
 def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete) -> SweepResult:
     """Runs a later step of a delete. It does not touch a new queue with the same name."""
-    name, states, serials = command.queue, ALL_STATES, range(command.before_id)
+    name, serials = command.queue, range(command.before_id)
     left = store.leftovers.get(name, 0)
-    found, after_id, more = _scan(store, context, name, states, serials, command.after_id, step_size(context), left)
+    found, after_id, more = _scan(
+        store, context, name, ALL_STATES, serials, command.after_id, step_size(context), left
+    )
     for message_id, message in found:
         store.remove(None, message_id, message, "deleted")
     return {"ok": True, "purged": len(found), "more": more, "before_id": command.before_id, "after_id": after_id}
