@@ -1,4 +1,4 @@
-"""Limits the memory that large requests or responses of all clients use together."""
+"""Limits the memory that large requests use together."""
 
 import asyncio
 

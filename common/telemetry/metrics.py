@@ -145,6 +145,11 @@ class Metrics:
     redis_commands_total = CounterFamily("Commands from Redis clients", "command", "outcome")
     redis_connections = GaugeFamily("Open connections of Redis clients")
 
+    mufakat_response_bytes = GaugeFamily("Bytes of the large responses that clients have not read yet")
+    mufakat_response_limit_bytes = GaugeFamily("The budget for those bytes, `node_response_bytes_max`")
+    mufakat_responses_waiting = GaugeFamily("Requests that wait for the budget of responses")
+    mufakat_response_disconnects_total = CounterFamily("Stalled clients that were disconnected to free that budget")
+
     mufakat_streams = GaugeFamily("Open streams")
     mufakat_stream_request_seconds = HistogramFamily("Time to respond to a stream request", "operation", "status")
 

@@ -15,6 +15,7 @@ import pytest
 import mufakat
 from mufakat._connection.async_socket import AsyncSocket
 from mufakat.testing import simulated_cluster
+from mufakat_server.services.base.node.response_budget import ResponseBudget
 from mufakat_server.services.protocols.http.stream import outbox, stream
 
 QUEUES, MESSAGES, BATCH = 6, 8, 4
@@ -197,13 +198,8 @@ def test_many_small_pops_run_at_once(monkeypatch):
     assert outbox.RESERVED_BYTES_MAX * 0.9 < max(reserved) <= outbox.RESERVED_BYTES_MAX
 
 
-def test_the_reads_of_frozen_clients_use_a_small_part_of_the_memory_limit(overflows, monkeypatch):
-    used, send_large = [], outbox.Outbox.send_large
-
-    def send_to_small_node(self: outbox.Outbox, frame: Any) -> None:
-        frame._context.space.memory_limit_bytes = 8 << 20
-        used.append(frame._context.large_responses.used)
-        send_large(self, frame)
+def test_a_burst_of_reads_takes_turns_within_the_budget(overflows, monkeypatch):
+    used, record = [], ResponseBudget.record
 
     async def story() -> None:
         async with mufakat.connect(cluster.addresses) as client, aiohttp.ClientSession() as session:
@@ -214,9 +210,10 @@ def test_the_reads_of_frozen_clients_use_a_small_part_of_the_memory_limit(overfl
             responses = []
             while len(responses) < BURST:
                 responses += await socket.receive_json()
-            assert {status for _, status, _ in responses} == {200, 429}
+            assert {status for _, status, _ in responses} == {200}
 
-    monkeypatch.setattr(outbox.Outbox, "send_large", send_to_small_node)
+    monkeypatch.setattr(ResponseBudget, "bytes_max", 1 << 20)
+    monkeypatch.setattr(ResponseBudget, "record", lambda *it: (record(*it), used.append(it[0].used)))
     with simulated_cluster(1) as cluster:
         cluster.run(story())
 

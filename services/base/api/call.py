@@ -12,14 +12,17 @@ cancelled. The effect depends on what the operation is doing:
     serving a cached value    cannot be cancelled, because it never awaits
 """
 
+import asyncio
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
+from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Generic
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.settings.tokens import ALL_NAMES, Prefixes, Token
 from mufakat_server.services.base.node.parts import Parts
+from mufakat_server.services.base.node.response_budget import LIMIT_NAME, SMALL_BYTES_MAX, Hold, Reader
 from mufakat_server.services.base.replicated.command import Command, ResultT
 from mufakat_server.services.base.replicated.envelope import fingerprint, propose
 from mufakat_server.services.base.replicated.key_redirects import follow, reserve, resolve
@@ -27,6 +30,7 @@ from mufakat_server.services.base.replicated.key_scopes import OUTDATED, TOKEN_S
 from mufakat_server.services.base.replicated.machine import MachineT
 
 from .access import outdated_scopes_of, scope_of
+from .errors import refused
 
 if TYPE_CHECKING:
     from mufakat_server.services.base.node.context import NodeContext
@@ -44,7 +48,10 @@ class Call(ABC, Generic[MachineT]):  # noqa: UP046  # the type variable is covar
     """One request: its client, its idempotency key, and access to the Raft groups of this node. `MachineT` is the
     state machine of the operation's group."""
 
-    __slots__ = ("context", "deadline_ms", "group", "has_large_answer", "on_undelivered", "token", "undo")
+    __slots__ = (
+        "_hold_until_s", "context", "deadline_ms", "group", "has_large_answer", "hold", "on_undelivered", "token",
+        "undo", "waits_until_s",
+    )  # fmt: skip
 
     #: The protocol's name in the audit log.
     protocol: ClassVar[str] = "http"
@@ -59,8 +66,12 @@ class Call(ABC, Generic[MachineT]):  # noqa: UP046  # the type variable is covar
         self.group = group
         #: The time until which the client waits, or 0 if the request does not say (`raft.requests.deadlines`).
         self.deadline_ms = 0
-        #: A read sets this if its response should be sent in slices. The response may then be rejected with 429.
+        #: A read sets this if its response should not copy its values. The read may then run again (`wait_hold`).
         self.has_large_answer = False
+        #: The response's part of the node's budget, or None. The protocol releases it when the response is written.
+        self.hold: Hold | None = None
+        #: A long poll sets this to the loop's time at which its wait ends. It may wait for the budget until then.
+        self.waits_until_s = self._hold_until_s = 0.0
         #: An operation sets this callback to undo its effect if the response cannot be delivered.
         self.undo: Callable[[], None] | None = None
         #: Called if a command's result arrives after the call was cancelled, unless the call has an idempotency key.
@@ -103,6 +114,57 @@ class Call(ABC, Generic[MachineT]):  # noqa: UP046  # the type variable is covar
         """Waits until the client accepts more events, and returns how many (at least 1). A streaming operation
         calls this so that it does not take more items than it can send."""
         return CREDIT_MAX
+
+    def reader(self) -> Reader:
+        """Returns the client's connection for the budget of responses."""
+        return Reader(None)
+
+    def small_bytes_max(self) -> int:
+        """Returns the size up to which a response needs no part of the budget."""
+        return SMALL_BYTES_MAX
+
+    def open_hold(self) -> Hold:
+        """Returns `hold`, which it creates if necessary."""
+        if self.hold is None:
+            self.hold = Hold(self.context.responses, self.reader(), self.group)
+        return self.hold
+
+    def try_hold(self, size: int) -> bool:
+        """Sets the size of the response. Returns False if it is large, and the node's budget has no room now."""
+        if size > self.small_bytes_max():
+            return self.open_hold().try_resize(size)
+        if self.hold is not None:
+            self.hold.resize(0)
+        return True
+
+    def force_hold(self, size: int) -> None:
+        """Like `try_hold`, for a response that must be sent even above the budget."""
+        if not self.try_hold(size):
+            self.open_hold().resize(size)
+
+    async def wait_hold(self, size: int) -> None:
+        """Waits until the node's budget has room for the response. The request must not have had an effect yet.
+
+        Raises:
+            ApiError: 429, the request's time is over. All waits of one request share that time.
+        """
+        self._hold_until_s = self._hold_until_s or self._end_of_waiting_s()
+        try:
+            async with asyncio.timeout_at(None if self._hold_until_s == inf else self._hold_until_s):
+                # The response may be slightly longer at the next attempt, for example because it contains an age.
+                await self.open_hold().wait(size + size // 32)
+        except TimeoutError:
+            limit = self.context.responses.bytes_max
+            detail = f"This node's {limit} bytes for unread responses are in use (`{LIMIT_NAME}`); try again."
+            raise refused("overloaded", detail, limit=LIMIT_NAME, limit_value=limit) from None
+
+    def _end_of_waiting_s(self) -> float:
+        """Leaves half of the time before the deadline for the operation and its response."""
+        now_s = asyncio.get_running_loop().time()
+        if not self.deadline_ms:
+            return max(self.waits_until_s, now_s + self.context.settings.request_timeout_ms / 1000)
+        left_s = (self.deadline_ms - self.context.environment.clock_ms()) / 1000
+        return max(min(self.waits_until_s, now_s + left_s), now_s + left_s / 2)
 
     def has_room(self, size: int) -> bool:
         """Returns False if `size` more bytes could fill the connection's send buffer, which would delay all requests

@@ -94,6 +94,8 @@ class Event(NamedTuple):
     data: Struct
     #: The cursor with which a client can resume after this event. Empty if it cannot resume here.
     position: str = ""
+    #: Called if the node knows that the event has not reached the client.
+    undo: Callable[[], None] | None = None
 
 
 class File(NamedTuple):

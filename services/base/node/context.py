@@ -21,6 +21,7 @@ from mufakat_server.raft.requests.flow_control import NodeQuotas
 from .environment import SYSTEM, Environment
 from .event_loop_pauses import LoopPauses
 from .operator_state import OperatorState
+from .response_budget import ResponseBudget
 from .slow_commands import SlowCommands
 from .tls_setup import Encryption
 
@@ -31,9 +32,9 @@ if TYPE_CHECKING:
     from .damaged import DamagedGroup
     from .start_gate import StartGate
 
-#: Total size of the large cache requests, and of the large responses, in progress over HTTP and streams. A request
-#: needs about three times its size in memory. A response usually needs none, because it refers to stored values.
-LARGE_REQUESTS_BYTES_MAX, LARGE_RESPONSES_BYTES_MAX = 128 << 20, 512 << 20
+#: Total size of the large cache requests in progress over HTTP and streams. A request needs about three times its
+#: size in memory.
+LARGE_REQUESTS_BYTES_MAX = 128 << 20
 
 
 @dataclass(slots=True)
@@ -118,7 +119,7 @@ class NodeContext:
     #: Spreads the decoding of large request bodies over iterations of the event loop.
     body_budget: LoopBudget = field(default_factory=lambda: LoopBudget(BODY_BUDGET_BYTES))
     large_requests: ByteBudget = field(default_factory=lambda: ByteBudget(LARGE_REQUESTS_BYTES_MAX))
-    large_responses: ByteBudget = field(default_factory=lambda: ByteBudget(LARGE_RESPONSES_BYTES_MAX))
+    responses: ResponseBudget = field(init=False)
     _waiter_numbers: count[int] = field(default_factory=count)
 
     def __post_init__(self) -> None:
@@ -129,6 +130,7 @@ class NodeContext:
         self.host_state = HostState(self.node_id, self.boot, self.environment)
         self.operator = OperatorState(self.boot)
         self.sharing = NodeQuotas(self.settings.proposals_max, self.settings.proposals_bytes_max)
+        self.responses = ResponseBudget(lambda: self.space.memory_limit_bytes, self.metrics)
 
     @property
     def data_dir(self) -> str:

@@ -1,63 +1,73 @@
-"""Sends a response with large cache values in slices, without copying the values.
+"""Counts a large response against the node's budget (`response_budget`), and sends it in slices.
 
-The response keeps its values in memory even if they are overwritten meanwhile. So it counts against
-`NodeContext.large_responses` until it is sent.
+The transport copies what it cannot send at once, so it gets one slice at a time. Large cache values are not copied at
+all. They count too, because the response keeps them in memory even if they are overwritten meanwhile.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from itertools import zip_longest
-from typing import Any
+from typing import Any, Self
 
 from msgspec import Raw, Struct
 from msgspec.structs import asdict, replace
 
 from mufakat_server.common.json import encode
+from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.yielding import in_slices
-from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import GET, Operation
+from mufakat_server.services.base.node.response_budget import Reader
 
 SLICE_BYTES = 128 << 10
 #: Marks the place of a value in the encoded response. Valid JSON never contains this byte.
 _PLACE = b"\0"
 
 
+def is_read(operation: Operation) -> bool:
+    return operation.right == "reader" or operation.at.method == GET
+
+
+def hold_response(call: Call, operation: Operation, size: int) -> bool:
+    """Counts a finished response. Returns False if it is the response to a read, and does not fit. The caller then
+    discards it, waits in `Call.wait_hold`, and runs the read again. So a waiting read takes no memory."""
+    if call.undo is None and (call.has_large_answer or is_read(operation)):
+        return call.try_hold(size)
+    call.force_hold(size)
+    return True
+
+
 class LargeResponse:
-    """The JSON of `answer`. The owner must call `close`.
+    """The bytes of a response, in parts."""
 
-    Raises:
-        ApiError: 429 if too many large responses are unsent.
-    """
+    def __init__(self, *parts: bytes | memoryview) -> None:
+        self._parts = [memoryview(part) for part in parts]
+        self._size = sum(map(len, parts))
 
-    def __init__(self, context: NodeContext, answer: Any) -> None:
-        self._context = context
+    @classmethod
+    def sharing_values(cls, answer: Any) -> Self:
+        """Returns the JSON of `answer`, which refers to its raw values instead of copying them."""
         values: list[memoryview] = []
-        around = [memoryview(each) for each in encode(_without_values(answer, values)).split(_PLACE)]
-        self._parts = [part for pair in zip_longest(around, values) for part in pair if part]
-        self._size = sum(map(len, self._parts))
-        budget = context.large_responses
-        if not budget.try_take(self._size):
-            detail = f"This node's memory for unsent large responses ({budget.bytes_max} bytes) is full; try again."
-            raise refused("overloaded", detail)
+        around = encode(_without_values(answer, values)).split(_PLACE)
+        return cls(*[part for pair in zip_longest(around, values) for part in pair if part])
 
     def __len__(self) -> int:
         return self._size
 
-    async def send(self, write: Callable[[bytes], Awaitable[None]], transport: asyncio.Transport | None) -> None:
+    async def send(self, write: Callable[[bytes], Awaitable[None]], reader: Reader, settings: Settings) -> None:
         """Passes each slice to `write`. Raises ConnectionError if the client disconnects or reads too slowly."""
-        settings = self._context.settings
         seconds = max(settings.body_timeout_ms / 1000, SLICE_BYTES / settings.body_bytes_per_second_min)
         try:
             async for data in in_slices(self._slices()):
+                reader.written_bytes += len(data)
                 async with asyncio.timeout(seconds):
                     await write(data)
         except TimeoutError:
-            if transport is not None:
-                transport.abort()
+            if reader.transport is not None:
+                reader.transport.abort()
             raise ConnectionResetError("the client reads too slowly") from None
-
-    def close(self) -> None:
-        self._context.large_responses.release(self._size)
+        if reader.is_dropped:
+            raise ConnectionResetError("the client has stopped reading")
 
     def _slices(self) -> Iterator[bytes]:
         data = b""

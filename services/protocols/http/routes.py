@@ -12,7 +12,7 @@ A request takes one of two paths, and both send the same bytes:
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from contextlib import aclosing, closing, suppress
+from contextlib import aclosing
 from functools import partial
 from http import HTTPStatus
 from time import perf_counter
@@ -43,6 +43,7 @@ from mufakat_server.services.base.api.call import TIMEOUT_DIGITS_MAX, Call
 from mufakat_server.services.base.api.operation import GET, File, Kind, Operation, Right, Text
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.response_budget import SMALL_BYTES_MAX, Reader
 from mufakat_server.services.base.replicated.command import Command, ResultT
 from mufakat_server.services.base.replicated.machine import MachineT
 from mufakat_server.services.base.replicated.replica import Replica
@@ -53,7 +54,7 @@ from .events import LAST_EVENT_ID, stream_events
 from .failures import to_api_error
 from .guard import Guard, check_own_page, check_token, token_of
 from .large_requests import large_body
-from .large_responses import LargeResponse
+from .large_responses import LargeResponse, hold_response
 from .sickness import sick_headers
 
 #: A file download is aborted if the client reads nothing for this long, to free the memory that it holds.
@@ -132,6 +133,9 @@ class HttpCall(Call[MachineT]):
     def is_disconnected(self) -> bool:
         return has_hung_up(self._connection, self.context.environment.is_hung_up)
 
+    def reader(self) -> Reader:
+        return Reader(self._connection.transport)
+
     @property
     def is_connected(self) -> bool:
         """Whether the connection is still open, so that written data may reach the client."""
@@ -184,52 +188,66 @@ async def _read(request: web.Request, operation: Operation, context: NodeContext
 
 async def _answer(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
     answer, content = await execute(operation, call, body)
-    if call.has_large_answer:
-        return await _send_large(request, LargeResponse(call.context, answer), sick_headers(call.context))
-    if type(answer) is Text:
+    response: web.StreamResponse
+    if isinstance(content, LargeResponse):
+        headers = {hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-store"}
+        response = web.StreamResponse(headers={**headers, **sick_headers(call.context)})
+        await deliver(call, partial(write_large, request, response, call, content, JSON_END))
+    elif type(answer) is Text:
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})
-    response = encoded_response(content)
-    if call.context.host_state.verdict.avoided:
-        response.headers.update(sick_headers(call.context))
-    if call.undo is not None:
-        await deliver(call, partial(write, request, response))
+    else:
+        response = encoded_response(content)
+        if call.context.host_state.verdict.avoided:
+            response.headers.update(sick_headers(call.context))
+        if call.undo is not None:
+            await deliver(call, partial(write, request, response))
     # The success metric is (status 200 count) minus (`"ok": false` count). The middleware counts the 200 only after
     # this function returns. So do not await after the next line, or a Prometheus scrape could see too few successes.
     count_declined(operation, call.context, answer)
     return response
 
 
-async def _send_large(request: web.Request, large: LargeResponse, headers: Mapping[str, str]) -> web.StreamResponse:
-    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-store"})
-    response.headers.update(headers)
-    response.content_length = len(large) + len(JSON_END)
-    with closing(large), suppress(ConnectionError):
-        await response.prepare(request)
-        await large.send(response.write, request.transport)
-        await response.write_eof(JSON_END)
-    return response
-
-
-async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
-    """Runs the operation and returns its result and the encoded body, which is empty for a large answer. On any
-    failure, runs the undo hook."""
+async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes | LargeResponse]:
+    """Runs the operation and returns its result and the encoded body. The caller must pass a large body to
+    `deliver`, which releases its hold. On any failure, runs the undo hook."""
     try:
         if call.context.starting or call.context.damaged:
             await call.context.wait_started(operation.group, call.deadline_ms)
-        answer = await operation.carry_out(call, body)
-        if call.has_large_answer:
-            return answer, b""
-        return answer, answer.body if type(answer) is Text else encode(answer)
+        while True:
+            answer = await operation.carry_out(call, body)
+            if call.has_large_answer:
+                large = LargeResponse.sharing_values(answer)
+            else:
+                content = answer.body if type(answer) is Text else encode(answer)
+                if len(content) <= SMALL_BYTES_MAX or type(answer) is Text:
+                    if call.hold is not None:
+                        call.hold.resize(0)
+                    return answer, content
+                large = LargeResponse(content)
+                del content
+            if hold_response(call, operation, size := len(large)):
+                # The result has a second copy of the payloads, and only `count_declined` still needs it.
+                return None if getattr(answer, "ok", True) else answer, large
+            del answer, large
+            call.has_large_answer = False
+            await call.wait_hold(size)
     except BaseException as error:
-        if call.undo is not None:
-            call.undo()
+        abandon(call)
         if isinstance(error, asyncio.CancelledError):
             call.context.note_client_left(operation.name, operation.group)
         raise
 
 
+def abandon(call: HttpCall) -> None:
+    """Ends a request that has failed before its response."""
+    if call.hold is not None:
+        call.hold.resize(0)
+    if call.undo is not None:
+        call.undo()
+
+
 async def deliver(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
-    """Sends the response with `write`, and runs the undo hook if the response did not reach the client."""
+    """Sends the response with `write`, and releases its hold. Runs the undo hook if it did not reach the client."""
     is_delivered = False
     # Check before writing. A disconnect after the write proves nothing: the client may have read the response.
     was_connected = not call.is_disconnected()
@@ -240,6 +258,8 @@ async def deliver(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
         # Ignore the error. aiohttp gets it again when it finishes the response, and treats it as a disconnect.
         pass
     finally:
+        if call.hold is not None:
+            call.hold.resize(0)
         if not is_delivered and call.undo is not None:
             call.undo()
 
@@ -247,6 +267,15 @@ async def deliver(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
 async def write(request: web.Request, response: web.Response) -> None:
     await response.prepare(request)
     await response.write_eof()
+
+
+async def write_large(
+    request: web.Request, response: web.StreamResponse, call: HttpCall, large: LargeResponse, end: bytes = b""
+) -> None:
+    response.content_length = len(large) + len(end)
+    await response.prepare(request)
+    await large.send(response.write, call.open_hold().reader, call.context.settings)
+    await response.write_eof(end)
 
 
 def count_declined(operation: Operation, context: NodeContext, answer: Any) -> None:
@@ -332,13 +361,12 @@ class _Operation:
             asked = self._read(message, body)
             call = HttpCall(context, operation.group, message.method, message.headers, connection, self.right)
             done, content = await execute(operation, call, asked)
-            if call.has_large_answer:
-                await self._send_large(connection, LargeResponse(context, done))
-            else:
-                answer = _response_bytes(
-                    200, content, sick_headers(context) if context.host_state.verdict.avoided else None
-                )
-            if call.undo is not None:
+            headers = sick_headers(context) if context.host_state.verdict.avoided else None
+            answer = _response_bytes(200, content, headers)
+            if isinstance(content, LargeResponse):
+                await deliver(call, partial(self._send_large, connection, call, answer, content))
+                answer = b""
+            elif call.undo is not None:
                 await deliver(call, partial(connection.send, answer))
                 answer = b""
             count_declined(operation, context, done)
@@ -351,11 +379,12 @@ class _Operation:
         if answer:
             await connection.send(answer)
 
-    async def _send_large(self, connection: HttpConnection, large: LargeResponse) -> None:
-        with closing(large), suppress(ConnectionError):
-            await connection.send(_response_bytes(200, large, sick_headers(self._context)))
-            await large.send(connection.send, connection.transport)
-            await connection.send(JSON_END)
+    async def _send_large(
+        self, connection: HttpConnection, call: HttpCall, head: bytes, large: LargeResponse
+    ) -> None:
+        await connection.send(head)
+        await large.send(connection.send, call.open_hold().reader, self._context.settings)
+        await connection.send(JSON_END)
 
     def _read(self, message: RawRequestMessage, body: bytes) -> Any:
         if self._empty_request is not None:

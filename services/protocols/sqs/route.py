@@ -26,9 +26,11 @@ from mufakat_server.services.base.api.access import check_role
 from mufakat_server.services.base.api.advertising import site_for
 from mufakat_server.services.base.api.audit import AuditEntry
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.response_budget import SMALL_BYTES_MAX
 from mufakat_server.services.protocols.http.client_addresses import authority_of
 from mufakat_server.services.protocols.http.guard import Guard, token_of
-from mufakat_server.services.protocols.http.routes import deliver, write
+from mufakat_server.services.protocols.http.large_responses import LargeResponse
+from mufakat_server.services.protocols.http.routes import abandon, deliver, write, write_large
 from mufakat_server.services.queue import GROUP
 
 from .call import SqsCall
@@ -121,7 +123,7 @@ class SqsResource(web.DynamicResource):
 
     async def _answer(
         self, request: web.Request, protocol: Protocol, request_id: str, headers: dict[str, str], counted: _Counted
-    ) -> web.Response:
+    ) -> web.StreamResponse:
         self._guard.check(request.headers, "public")
         body = await self._read(request)
         if protocol is QueryRequest and request.path == "/" and b"Action=" not in body:
@@ -150,12 +152,19 @@ class SqsResource(web.DynamicResource):
             if call.is_unfinished:
                 headers |= _ASK_AGAIN
                 counted.kind = None
-            response = web.Response(body=asked.answer(result, request_id), headers=headers)
+            content = asked.answer(result, request_id)
         except BaseException:
-            if call.undo is not None:
-                call.undo()
+            abandon(call)
             raise
-        if call.undo is not None:
+        if len(content) > SMALL_BYTES_MAX:
+            # The result has a second copy of the messages. Escapes can make the response larger than its hold.
+            del result
+            call.force_hold(len(content))
+            sliced = web.StreamResponse(headers=headers)
+            await deliver(call, partial(write_large, request, sliced, call, LargeResponse(content)))
+            return sliced
+        response = web.Response(body=content, headers=headers)
+        if call.undo is not None or call.hold is not None:
             await deliver(call, partial(write, request, response))
         return response
 

@@ -7,10 +7,12 @@ from msgspec import UNSET, Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, check_name
+from mufakat_server.raft.payload_refs import bytes_of
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 
-from ..local.loading import unreadable_error
+from ..local.consuming import try_hold
+from ..local.loading import ENVELOPE_BYTES, unreadable_error
 from ..local.parts import local_queues
 from ..replicated.inspection import queries
 from ..replicated.inspection.descriptions import FoundPage, Page, PeekedMessage, StateName
@@ -58,7 +60,14 @@ def sources_of(store: QueueStore, query: SourcesQuery) -> Sources:
 
 
 async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked | NotPeeked:
-    """Raises ApiError 400 for an invalid query."""
+    """Raises ApiError 400 for an invalid query. Raises like `Call.wait_hold`."""
+    while isinstance(page := await _try_page(call, query), int):
+        await call.wait_hold(page)
+    return page
+
+
+async def _try_page(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked | NotPeeked | int:
+    """Returns the page, or the bytes that it needs if the node's budget has no room to read its payloads."""
     name_bytes_max, text = call.context.settings.name_bytes_max, query.search or query.contains
     name = check_name(bodies.queue_of(query), "queue", name_bytes_max, is_new=False)
     if query.search and query.contains:
@@ -81,6 +90,8 @@ async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked |
     if query.msg_id is not None:
         if (found := find(query.msg_id)) is None:
             return Peeked(queue=name, state=None, messages=[], next=None)
+        if missing := _hold(call, found.queue, found):
+            return missing
         await _load(call, found)
         return Peeked(queue=found.queue, state=found.state, messages=found.messages, next=None)
     found, in_reasons = find(query.search), bool(query.search)
@@ -88,6 +99,8 @@ async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked |
         store, name, query.state, query.limit, now_ms, after, text,
         wall_ms=wall_ms, group=group, source=source, in_reasons=in_reasons,
     )  # fmt: skip
+    if missing := _hold(call, name, page, found or Page()):
+        return missing
     await _load(call, page)
     page = queries.matching(page, query.limit, text, in_reasons=in_reasons)
     messages = [each for each in page.messages if each.msg_id != query.search]
@@ -95,6 +108,15 @@ async def page_of(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked |
         await _load(call, found)
         messages = found.messages + messages
     return Peeked(queue=name, state=query.state, messages=messages, next=page.next)
+
+
+def _hold(call: Call[QueueMachine], queue: str, *pages: Page) -> int:
+    """Takes the size of the pages from the node's budget. Returns that size if it does not fit, or else 0."""
+    size = sum(bytes_of(page.on_disk) for page in pages)
+    size += sum(len(each.payload) + ENVELOPE_BYTES for page in pages for each in page.messages)
+    # A hold from an earlier attempt may be larger, because it also covers the headers.
+    is_held = call.hold is not None and call.hold.size >= size
+    return 0 if is_held or try_hold(call, queue, size) else size
 
 
 async def _load(call: Call[QueueMachine], page: Page) -> None:

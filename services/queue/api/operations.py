@@ -28,7 +28,7 @@ from mufakat_server.services.base.api.operation import (
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 
 from .. import GROUP
-from ..local.consuming import can_send, consume, count_deliveries, dequeue_of
+from ..local.consuming import can_send, consume, count_deliveries, dequeue_of, undo_of
 from ..local.growth import check_declaration, fit_reason
 from ..local.retention import configure_audited, preview
 from ..local.sending import send
@@ -188,7 +188,13 @@ async def consume_on(call: Call[QueueMachine], body: bodies.ConsumeBody) -> Asyn
     async with aclosing(subscribe(call, source, visibility_ms, body.consumer)) as batches:
         async for messages in batches:
             count_deliveries(call, [(each["queue"], each["delivery"]) for each in messages])
-            yield [Event("message", message) for message in messages_of(messages)]
+            events = [Event("message", message) for message in messages_of(messages)]
+            if call.hold is not None and call.hold.size:
+                # The node may disconnect the client to free the budget. That must not use up the attempts.
+                events = [each._replace(undo=undo_of(call, [messages[at]])) for at, each in enumerate(events)]
+            # Otherwise a paused subscription would keep a second copy of the payloads.
+            messages.clear()
+            yield events
 
 
 @queue.answers("queue.pop", post("/queue/pop"), names=fields("queue"), refuses=WRITE, example={"queue": "default"})

@@ -12,11 +12,16 @@ necessary. Such a delivery does not count towards `max_deliveries`. The node doe
 
 In these two cases the response must be sent whatever its size, so the request first reserves room on its connection.
 
+Every request takes the expected size of a large response from the node's budget before it proposes its command. The
+messages can be larger than expected, for example if a consumer of another node was faster. If they then do not fit,
+they are requeued, and the request waits. Only in the two cases above does the response exceed the budget.
+
 Payloads that are on disk are read before the command is proposed. If a delivered payload still cannot be read, the
 delivery is undone, and the message is delayed so that it does not block its queue.
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -28,17 +33,19 @@ from mufakat_server.raft.errors import Stopping
 from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.node.response_budget import SHORT_BYTES_MAX
 
 from ..replica import store_of
-from ..replicated.life_cycle.dequeuing import UNKNOWN_LIST, nothing_for
+from ..replicated.life_cycle.dequeuing import UNKNOWN_LIST, nothing_for, without_content
 from ..replicated.machine import QueueMachine
 from ..replicated.model.commands import Dequeue, DequeueFromSet, Nack, Pop, Take, source_of
 from ..replicated.model.limits import DELIVERY_BYTES_MAX, HEADERS_BYTES_MAX
 from ..replicated.model.queue_sets import Source
 from ..replicated.model.results import DeliveryResult, DequeueResult
 from .connections import ConsumerConnection, connection_of
-from .loading import PayloadLoader, unreadable_error
+from .loading import ENVELOPE_BYTES, PayloadLoader, unreadable_error
 from .parts import local_queues
+from .requeuing import unseen
 from .sleepers import Waiter
 
 #: An SQS long poll tries again at this interval while its queue has ready messages, but too many in flight.
@@ -49,8 +56,6 @@ ATTEMPTS_MAX = 1_500
 POPS_AHEAD = 64
 #: A message whose payload no node supplies is tried again after this time.
 UNREADABLE_DELAY_MS = 30_000
-#: An estimate of the bytes that a message adds to a response, besides its payload and headers.
-ENVELOPE_BYTES = 512
 
 
 class ConsumerFields(TypedDict, total=False):
@@ -83,7 +88,7 @@ async def consume(call: Call[QueueMachine], command: Take, wait_s: float) -> Deq
     if not wait_s:
         return await take_if_ready(call, command)
     now = asyncio.get_running_loop().time
-    give_up = now() + wait_s
+    give_up = call.waits_until_s = now() + wait_s
     with local_queues(call.context).wait_lists.waiter_in(source_of(command), call.given_key) as waiter:
         result = await take_if_ready(call, command)
         while "waiting" in result:
@@ -163,41 +168,99 @@ async def wait_ready(
     return False
 
 
-async def ask(call: Call[QueueMachine], command: Take, original: Take | None = None) -> DequeueResult:
+async def ask(
+    call: Call[QueueMachine], command: Take, original: Take | None = None, bytes_min: int = 0
+) -> DequeueResult:
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
-    If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
+    If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it.
+    `bytes_min` is the size of an earlier result that did not fit. Raises like `Call.wait_hold`."""
     node, local = call.node(), local_queues(call.context)
-    reserved = 0
-    if call.stays_connected and (isinstance(command, Pop) or call.given_key is not None):
+    reserved, is_pop = 0, isinstance(command, Pop)
+    if call.stays_connected and (is_pop or call.given_key is not None):
         reserved = _response_bytes_max(call, command)
         await call.reserve_room(reserved)
+    queue, count = "", 0
     try:
+        if is_pop:
+            call.open_hold().reader.is_pinned = True
+        while True:
+            queue, found, size = local.loader.expect(source_of(command), getattr(command, "max", 1))
+            if (size := max(size, bytes_min)) <= SHORT_BYTES_MAX or try_hold(call, queue, size):
+                break
+            await call.wait_hold(size)
+        if count := found:
+            local.loader.claim(queue, count)
         if local.replica.stored_payload_bytes():
             await _read_ahead(call, command)
         if isinstance(command, Pop):
             with local.loader.delaying_stop():
                 result = await call.replicate_at(node, command, original)
-                if type(result.get("item")) is PayloadRef:
-                    await _load_item(local.loader, result)
-            return result
-        if call.given_key is None:
-            call.on_undelivered = local.undelivered.requeue
-        if isinstance(command, DequeueFromSet) and command.key in store_of(node).dispatcher.lists:
-            result = await call.replicate_at(node, replace(command, names=()), original or command)
-            if result.get("reason") == UNKNOWN_LIST:
-                result = await call.replicate_at(node, command, original)
+                if not (missing := _hold_result(call, queue, result)):
+                    if type(result.get("item")) is PayloadRef:
+                        await _load_item(local.loader, result)
+                    return result
         else:
-            result = await call.replicate_at(node, command, original)
-        if call.given_key is None:
-            call.undo = partial(local.undelivered.requeue, result)
-        for message in result.get("messages", ()):
-            if type(message["payload"]) is PayloadRef:
-                await _load_messages(call, result)
-                break
-        return result
+            if call.given_key is None:
+                call.on_undelivered = local.undelivered.requeue
+            if isinstance(command, DequeueFromSet) and command.key in store_of(node).dispatcher.lists:
+                result = await call.replicate_at(node, replace(command, names=()), original or command)
+                if result.get("reason") == UNKNOWN_LIST:
+                    result = await call.replicate_at(node, command, original)
+            else:
+                result = await call.replicate_at(node, command, original)
+            if call.given_key is None:
+                call.undo = partial(local.undelivered.requeue, result)
+            if not (missing := _hold_result(call, queue, result)):
+                for message in result.get("messages", ()):
+                    if type(message["payload"]) is PayloadRef:
+                        await _load_messages(call, result)
+                        break
+                return result
+            if call.given_key is None:
+                await give_back(call, result["messages"])
+                call.undo = None
     finally:
+        if count:
+            local.loader.claim(queue, -count)
         if reserved:
             call.release_room(reserved)
+    del result
+    await call.wait_hold(missing)
+    return await ask(call, command, original, missing)
+
+
+def try_hold(call: Call[QueueMachine], queue: str, size: int) -> bool:
+    """Like `Call.try_hold`, but counts the response for its queue."""
+    if size > call.small_bytes_max():
+        call.open_hold().source = f"{call.group}:{queue}"
+    return call.try_hold(size)
+
+
+def _hold_result(call: Call[QueueMachine], queue: str, result: DequeueResult) -> int:
+    """Sets the real size of the response. Returns that size if it does not fit and the request can wait, or else 0."""
+    messages = result.get("messages")
+    size = response_bytes(messages) if messages else len(result.get("item", b""))
+    if size <= SHORT_BYTES_MAX and call.hold is None:
+        return 0
+    if not try_hold(call, messages[0]["queue"] if messages else queue, size):
+        if call.undo is not None or "replayed" in result:
+            return size
+        call.force_hold(size)
+    if messages and call.undo is not None and call.hold is not None:
+        # The hook lasts until the client has read the response, so it must not keep a second copy of the payloads.
+        call.undo = undo_of(call, messages)
+    return 0
+
+
+def undo_of(call: Call[QueueMachine], messages: list[DeliveryResult]) -> Callable[[], None]:
+    """Returns a hook that requeues the messages without using an attempt."""
+    return partial(local_queues(call.context).undelivered.requeue, {"messages": [*map(without_content, messages)]})
+
+
+async def give_back(call: Call[QueueMachine], messages: list[DeliveryResult]) -> None:
+    """Requeues unsent messages. Waits for that, because the next dequeue would otherwise pass them."""
+    nacks = [unseen((int(each["msg_id"]), each["receipt"])) for each in messages]
+    await asyncio.gather(*map(call.replicate_without_key, nacks))
 
 
 def _response_bytes_max(call: Call[QueueMachine], command: Take) -> int:
@@ -264,8 +327,11 @@ async def _load_messages(call: Call[QueueMachine], result: DequeueResult) -> Non
 def can_send(call: Call, messages: list[DeliveryResult]) -> bool:
     """Returns False if the messages do not fit into the connection's send buffer. The consumers of a connection
     dequeue concurrently, and the size of their messages is known only afterwards."""
-    sizes = [len(each["payload"]) + len(each.get("headers", b"")) + ENVELOPE_BYTES for each in messages]
-    return not sizes or call.has_room(sum(sizes))
+    return not messages or not call.stays_connected or call.has_room(response_bytes(messages))
+
+
+def response_bytes(messages: list[DeliveryResult]) -> int:
+    return sum([len(each["payload"]) + len(each.get("headers", b"")) + ENVELOPE_BYTES for each in messages])
 
 
 def receipts_of(messages: list[DeliveryResult]) -> dict[int, str]:

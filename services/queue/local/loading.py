@@ -1,6 +1,7 @@
 """Loads the payloads that this node keeps on disk, for deliveries and peeks (`raft/payloads/DESIGN.md`).
 
 The results of the state machine contain a `PayloadRef` for each such payload. No reference may reach a client.
+The loader also tells how large the next deliveries will be, so that a request can first wait for the memory.
 """
 
 import asyncio
@@ -10,17 +11,20 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import islice
 from math import ceil
+from operator import itemgetter
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.shielding import shield
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.payload_refs import Listed, PayloadRef, bytes_of
 from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.node.response_budget import SMALL_BYTES_MAX
 
 from ..replica import QueueReplica
 from ..replicated.delivery.views import upcoming
+from ..replicated.indexes.queue import Queue
 from ..replicated.model.limits import DELIVERY_BYTES_MAX
-from ..replicated.model.queue_sets import QueueSet
+from ..replicated.model.queue_sets import QueueSet, Source
 from ..replicated.model.results import DeliveryResult
 
 #: Besides the messages that a request needs, it reads up to this many later messages and bytes of their queue.
@@ -34,6 +38,8 @@ CACHE_BYTES_MAX = 16 << 20
 FORGET_MS = 30_000
 #: The queues of this many reads count as having consumers at the moment.
 RECENT_READS = 256
+#: An estimate of the bytes that a message adds to a response, besides its payload and headers.
+ENVELOPE_BYTES = 512
 
 
 class PayloadLoader:
@@ -50,6 +56,8 @@ class PayloadLoader:
         self._queue_count = 1
         #: The running read of each queue. Concurrent consumers share it.
         self._reading: dict[str, asyncio.Task[list[int]]] = {}
+        #: The number of each queue's next messages that the running dequeues of this node will take.
+        self._claimed: dict[str, int] = {}
         self._pops = 0
         self._pops_ended = asyncio.Event()
         node.on_stop(self._wait_for_pops)
@@ -69,6 +77,42 @@ class PayloadLoader:
     async def _wait_for_pops(self) -> None:
         if self._pops:
             await self._pops_ended.wait()
+
+    def expect(self, source: Source, count: int) -> tuple[str, int, int]:
+        """Estimates the result of a dequeue of `count` messages: its queue, the messages to `claim`, and its bytes."""
+        machine, name = self._node.machine, source if isinstance(source, str) else ""
+        if not machine.has_state:
+            return name, 0, 0
+        store = machine.inner.store
+        if not store.large_bytes:
+            # All payloads are short, so the mean is good enough, and much cheaper.
+            if count == 1 or not store.bytes:
+                return name, 0, 0
+            stored = len(store.messages)
+            size = min(count, stored) * (store.bytes // stored + ENVELOPE_BYTES)
+            return name, 0, min(size, DELIVERY_BYTES_MAX)
+        if isinstance(source, str):
+            return self._expect_of(store.queues[source], count) if source in store.queues else (name, 0, 0)
+        queues = store.dispatcher.next_queues(source, 1 if source.is_strict else AHEAD_QUEUES_MAX)
+        return max((self._expect_of(each, count) for each in queues), key=itemgetter(2), default=(name, 0, 0))
+
+    def _expect_of(self, queue: Queue, count: int) -> tuple[str, int, int]:
+        if queue.bytes <= SMALL_BYTES_MAX // 2:
+            # `bytes` includes over half of `ENVELOPE_BYTES` for each message.
+            return queue.name, 0, 2 * queue.bytes
+        store, found, size = self._node.machine.inner.store, 0, 0
+        if count := min(count, store.dispatcher.deliverable(queue.name)):
+            skipped = min(self._claimed.get(queue.name, 0), AHEAD_MAX)
+            for message_id in deque(islice(store.messages.existing(upcoming(queue)), skipped + count), count):
+                found, size = found + 1, size + store.messages[message_id].content_bytes
+                if size >= DELIVERY_BYTES_MAX:
+                    break
+        return queue.name, found, size + found * ENVELOPE_BYTES
+
+    def claim(self, queue: str, count: int) -> None:
+        """Makes `expect` skip `count` more messages of the queue. A negative count ends the claim."""
+        if claimed := self._claimed.pop(queue, 0) + count:
+            self._claimed[queue] = claimed
 
     async def read_ahead(self, queue: str, count: int, *, is_check: bool = False) -> list[int]:
         """Loads the payloads of the next `count` ready messages. Returns the ids of those that no node supplies.

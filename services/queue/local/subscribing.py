@@ -13,7 +13,6 @@ count towards a rate limit. The subscription continues when the buffer has drain
 times out during a dequeue, which makes the connection silent (`connections`).
 """
 
-import asyncio
 from collections.abc import AsyncGenerator
 from math import inf
 
@@ -26,9 +25,8 @@ from ..replicated.model.commands import Ack, AckBatch, AckThen, Extend, Nack, Re
 from ..replicated.model.queue_sets import Source
 from ..replicated.model.results import DeliveryResult
 from .connections import ConsumerConnection, connection_of
-from .consuming import ask, can_send, dequeue_of, receipts_of, wait_ready
+from .consuming import ask, can_send, dequeue_of, give_back, receipts_of, wait_ready
 from .parts import local_queues
-from .requeuing import unseen
 
 #: Maximum number of messages that a subscription gets at once, so that other consumers also get their turn.
 PUSH_BATCH_MAX = 32
@@ -65,7 +63,7 @@ async def subscribe(
     if call.given_key is not None:
         raise bad_request("A subscription does not accept an `idempotency_key`; each message has a receipt.")
     connection, wait_lists = connection_of(call), local_queues(call.context).wait_lists
-    batch_max = PUSH_BATCH_MAX
+    batch_max, call.waits_until_s = PUSH_BATCH_MAX, inf
     with wait_lists.keeping(source):
         while True:
             credit = await call.wait_credit()
@@ -83,7 +81,7 @@ async def subscribe(
                     connection.pushed.add(receipts_of(messages))
                     batch_max = min(2 * batch_max, PUSH_BATCH_MAX)
                 else:
-                    await _give_back(call, messages)
+                    await give_back(call, messages)
                     # A full batch would lose to the next batch of a busy subscription again.
                     messages, batch_max = [], 1
                 # A disconnect now requeues the messages through `connection`, so remove the request's own callback.
@@ -95,9 +93,3 @@ async def _take(call: Call[QueueMachine], command: Take) -> list[DeliveryResult]
     result = await ask(call, command)
     check(result)
     return result.get("messages", [])
-
-
-async def _give_back(call: Call[QueueMachine], messages: list[DeliveryResult]) -> None:
-    """Requeues unsent messages. Waits for that, because the next dequeue would otherwise pass them."""
-    nacks = [unseen((int(each["msg_id"]), each["receipt"])) for each in messages]
-    await asyncio.gather(*map(call.replicate_without_key, nacks))

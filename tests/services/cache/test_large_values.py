@@ -11,6 +11,7 @@ from aiohttp import WSCloseCode, WSMsgType
 
 from mufakat_server.common.json import LEVELS_MAX, NestingCheck
 from mufakat_server.raft.errors import OutcomeUnknown, Reserved
+from mufakat_server.services.base.node.response_budget import Hold, Reader
 from mufakat_server.services.cache import writing
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.protocols.http.stream import intake
@@ -54,7 +55,7 @@ async def test_every_read_returns_a_large_value(cluster):
     read = await cluster.post("/cache/mget", {"keys": ["b", KEY, "none", "a"], "only_values": True})
     assert {"b": 1, KEY: VALUE, "a": [VALUE]} == read["values"]
     contexts = cluster.hosts.values()
-    await eventually(lambda: not any(each.large_requests.used or each.large_responses.used for each in contexts))
+    await eventually(lambda: not any(each.large_requests.used or each.responses.used for each in contexts))
 
 
 @pytest.mark.parametrize("make", [lambda size: "x" * size, lambda size: {"$bytes": b64encode(bytes(size)).decode()}])
@@ -109,12 +110,18 @@ async def test_the_limit_of_a_body_applies_with_and_without_a_declared_length(si
     assert "2000000 bytes; send less at a time, or raise MUFAKAT_CACHE_COMMAND_BYTES_MAX" in refusal["detail"]
 
 
+def use_up_responses(context):
+    """Takes two holds, because the largest one does not count."""
+    for _ in range(2):
+        Hold(context.responses, Reader(None), "cache").resize(context.responses.bytes_max)
+
+
 async def test_only_large_requests_are_rejected_while_the_memory_is_in_use(single):
     context = single.hosts["node1"]
-    configure(single, body_timeout_ms=10)
+    configure(single, body_timeout_ms=10, request_timeout_ms=50)
     await single.post("/cache/put", {"key": "k", "val": VALUE})
-    for budget in (context.large_requests, context.large_responses):
-        await budget.take(budget.bytes_max)
+    await context.large_requests.take(context.large_requests.bytes_max)
+    use_up_responses(context)
 
     await single.post("/cache/put", {"key": "k", "val": VALUE}, status=429)
     await single.post("/cache/get", {"key": "k"}, status=429)
@@ -125,9 +132,9 @@ async def test_only_large_requests_are_rejected_while_the_memory_is_in_use(singl
 async def test_a_rejected_hit_of_a_stream_counts_once(single):
     await single.post("/cache/put", {"key": "k", "val": VALUE})
     context, socket = single.hosts["node1"], await stream_of(single)
-    await context.large_responses.take(context.large_responses.bytes_max)
+    use_up_responses(context)
 
-    await socket.send_json([[1, "cache.get", {"key": "k"}]])
+    await socket.send_json([[1, "cache.get", {"key": "k"}, {"timeout_ms": 20}]])
 
     assert (await socket.receive_json())[0][:2] == [1, 429]
     assert context.metrics.served.cache_reads == 1
@@ -182,7 +189,7 @@ async def test_a_stream_delivers_more_large_responses_than_its_buffer_holds(sing
 async def test_a_client_that_does_not_read_a_large_response_loses_it(single, way):
     configure(single, body_timeout_ms=100, body_bytes_per_second_min=1 << 30)
     await single.post("/cache/put", {"key": "k", "val": VALUE})
-    budget, body = single.hosts["node1"].large_responses, {"keys": ["k"] * 9}
+    budget, body = single.hosts["node1"].responses, {"keys": ["k"] * 9}
 
     if way == "stream":
         unread = await stream_of(single)

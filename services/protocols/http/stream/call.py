@@ -11,6 +11,7 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.parts import Parts
+from mufakat_server.services.base.node.response_budget import Reader
 from mufakat_server.services.base.replicated.command import Command, ResultT
 from mufakat_server.services.base.replicated.machine import MachineT
 from mufakat_server.services.base.replicated.replica import Replica
@@ -95,6 +96,12 @@ class StreamCall(Call[MachineT]):
         if not count:
             raise refused("stopping")
         return count
+
+    def reader(self) -> Reader:
+        return self._stream.outbox.reader
+
+    def small_bytes_max(self) -> int:
+        return self._stream.outbox.small_bytes_max
 
     def has_room(self, size: int) -> bool:
         return self._stream.outbox.has_room(size)

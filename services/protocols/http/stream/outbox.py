@@ -3,26 +3,27 @@
 Responses from the same iteration of the event loop are sent in one frame, or in several frames if they are large.
 If a response cannot be delivered, its optional undo hook runs, for example to release a granted lock.
 
-Adding a response never blocks. Above `UNREAD_BYTES_MAX` the buffer is *full*, and these rules bound its memory:
+Adding a response never blocks. The buffer counts against the node's budget (`response_budget`) unless it is small.
+It is *full* above `UNREAD_BYTES_MAX`, and already when it counts if the budget is scarce. These rules then apply:
 
     a new request         starts only when the buffer has room again
-    a read in progress    its response counts as large, unless it is short, and so may be rejected
-    a write in progress   its response is short, or the write has waited in `reserve`
+    a read in progress    its response needs the budget unless it is short, and waits beside the buffer
+    a write in progress   its response is short, or the write has waited in `reserve` or for the budget
     the client            is disconnected if it reads less than `body_bytes_per_second_min`
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import closing
 
 from aiohttp import WSMsgType, web
 
 from mufakat_server.common.byte_budget import ByteBudget
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
-from mufakat_server.common.settings.config import Settings
 from mufakat_server.services.base.api.call import CREDIT_MAX
 from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.response_budget import SHORT_BYTES_MAX, SMALL_BYTES_MAX, Hold, Reader
 
 from ..large_responses import LargeResponse
 from .frames import fragment_of, frame_of
@@ -56,23 +57,29 @@ class Outbox:
     """
 
     __slots__ = (
-        "_answers", "_bytes", "_has_gone", "_is_waking", "_large", "_large_bytes", "_must_ping", "_on_overflow",
-        "_paused", "_raised_until_s", "_request", "_reserved", "_room", "_settings", "_socket", "_transport",
-        "_watching", "_writing", "_written", "is_full",
+        "_answers", "_budget", "_bytes", "_has_gone", "_hold", "_is_waking", "_large", "_large_bytes", "_must_ping",
+        "_on_overflow", "_paused", "_raised_until_s", "_request", "_reserved", "_room", "_settings", "_socket",
+        "_transport", "_watching", "_writing", "is_full", "reader", "small_bytes_max",
     )  # fmt: skip
 
     def __init__(
         self,
         request: web.Request,
         socket: web.WebSocketResponse,
-        settings: Settings,
+        context: NodeContext,
         is_disconnected: Callable[[], bool],
         on_overflow: Callable[[], None],
     ) -> None:
         self._request = request
         self._socket = socket
-        self._settings = settings
+        self._settings = context.settings
         self._transport = request.transport
+        self._budget = context.responses
+        self.reader = Reader(request.transport)
+        #: Counts `_bytes`, while they are not small.
+        self._hold = Hold(context.responses, self.reader)
+        #: A larger response needs the node's budget.
+        self.small_bytes_max = SMALL_BYTES_MAX
         self._has_gone = is_disconnected
         self._on_overflow = on_overflow
         #: Unsent responses with their undo hooks, oldest first. This is a list because an empty deque takes
@@ -83,12 +90,10 @@ class Outbox:
         #: Created when the buffer becomes full, and set when it has room again.
         self._room: asyncio.Event
         self._watching: asyncio.TimerHandle | None = None
-        #: The bytes of the responses that the writer has passed to the transport.
-        self._written = 0
         self._reserved = ByteBudget(RESERVED_BYTES_MIN)
         self._raised_until_s = 0.0
         #: Large responses that the writer has not started, oldest first. Each is a whole frame.
-        self._large: list[LargeResponse] = []
+        self._large: list[tuple[LargeResponse, Hold]] = []
         self._large_bytes = 0
         #: The writer task. It exists only while there is data to write.
         self._writing: asyncio.Task[None] | None = None
@@ -106,10 +111,17 @@ class Outbox:
         else:
             self._answers.append((answer, undo))
         self._bytes += len(answer)
-        if self._bytes > UNREAD_BYTES_MAX:
-            self._on_full()
+        if self._bytes > SMALL_BYTES_MAX or self._bytes > UNREAD_BYTES_MAX:
+            self._count()
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
+
+    def take_over(self, hold: Hold) -> None:
+        """Releases the hold of a request whose responses were just queued, and count as part of the buffer."""
+        if hold.size:
+            self._hold.source = hold.source
+            hold.resize(0)
+            self._count()
 
     def send_now(self, frame: bytes) -> None:
         """Writes a list of responses without a task, unless earlier data is still unsent."""
@@ -119,13 +131,12 @@ class Outbox:
         else:
             transport.write(fragment_of(frame, is_first=True, is_last=True))
 
-    def send_large(self, frame: LargeResponse) -> None:
-        """Queues a large response, and closes it later. Raises `ApiError` (429) if too many are unsent."""
+    def send_large(self, frame: LargeResponse, hold: Hold) -> None:
+        """Queues a large response, and releases its hold later. Raises `ApiError` (429) if too many are unsent."""
         if self._large_bytes >= LARGE_BYTES_MAX:
-            frame.close()
             detail = f"This stream has {LARGE_BYTES_MAX} bytes of unsent responses; read them, then try again."
             raise refused("overloaded", detail)
-        self._large.append(frame)
+        self._large.append((frame, hold))
         self._large_bytes += len(frame)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
@@ -168,16 +179,24 @@ class Outbox:
             self._reserved.bytes_max = min(self._reserved.bytes_max + size, RESERVED_BYTES_MAX)
         self._reserved.release(size)
 
+    def _count(self) -> None:
+        """Reports the size of the buffer to the node's budget, and decides whether the buffer is full."""
+        self._hold.resize(self._bytes if self._bytes > SMALL_BYTES_MAX else 0)
+        if self._bytes > UNREAD_BYTES_MAX or (self._hold.size and self._budget.is_scarce):
+            self._on_full()
+        elif self.is_full:
+            self._on_room()
+
     def _on_full(self) -> None:
         if not self.is_full:
-            self.is_full, self._room = True, asyncio.Event()
+            self.is_full, self._room, self.small_bytes_max = True, asyncio.Event(), SHORT_BYTES_MAX
             self._reserved.bytes_max = RESERVED_BYTES_MIN
             self._watch()
         if self._bytes > BUFFERED_BYTES_MAX:
             self._on_overflow()
 
     def _on_room(self) -> None:
-        self.is_full = False
+        self.is_full, self.small_bytes_max = False, SMALL_BYTES_MAX
         if self._watching is not None:
             self._watching.cancel()
         self._room.set()
@@ -186,7 +205,7 @@ class Outbox:
         """Disconnects the client unless it has read `expected` bytes in total. Repeats while the buffer is full."""
         if self._transport is None or self._transport.is_closing():
             return
-        read = self._written - self._transport.get_write_buffer_size()
+        read = self.reader.written_bytes - self._transport.get_write_buffer_size()
         if expected is not None and read < expected:
             self._on_overflow()
             return
@@ -230,10 +249,9 @@ class Outbox:
         """Discards the unsent responses and runs their undo hooks. Called after the client has disconnected."""
         dropped, self._answers = self._answers, []
         self._bytes = self._large_bytes = 0
-        if self.is_full:
-            self._on_room()
+        self._count()
         while self._large:
-            self._large.pop().close()
+            self._large.pop()[1].resize(0)
         for _, undo in dropped:
             if undo is not None:
                 undo()
@@ -249,14 +267,20 @@ class Outbox:
                 while waiting > 0 and self._answers:
                     waiting -= await self._write_one()
                 if self._large:
-                    self._large_bytes -= len(self._large[0])
-                    await self._write_large(self._large.pop(0))
+                    await self._write_large(*self._large.pop(0))
         except ConnectionError:
             self.drop()
         finally:
             self._writing = None
 
-    async def _write_large(self, frame: LargeResponse) -> None:
+    async def _write_large(self, frame: LargeResponse, hold: Hold) -> None:
+        self._large_bytes -= len(frame)
+        try:
+            await self._write_fragments(frame)
+        finally:
+            hold.resize(0)
+
+    async def _write_fragments(self, frame: LargeResponse) -> None:
         sent = 0
 
         async def write(data: bytes) -> None:
@@ -266,11 +290,9 @@ class Outbox:
                 raise ConnectionResetError("the client disconnected")
             transport.write(fragment_of(data, is_first=not sent, is_last=sent + len(data) == len(frame)))
             sent += len(data)
-            self._written += len(data)
             await self._request.writer.drain()
 
-        with closing(frame):
-            await frame.send(write, self._request.transport)
+        await frame.send(write, self.reader, self._settings)
 
     async def _write_one(self) -> int:
         """Sends one frame, and returns the number of its responses."""
@@ -283,17 +305,20 @@ class Outbox:
             size += len(answer)
         undos = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
-        self._written += size
         is_delivered = False
         # Check before writing. A client that disconnects afterwards may have read the responses: do not undo those.
         was_connected = not undos or not self._has_gone()
         try:
-            await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)
-            is_delivered = was_connected
+            if size > FRAME_BYTES_MAX:
+                await self._write_fragments(LargeResponse(b"[", answers[0], b"]"))
+            else:
+                self.reader.written_bytes += size
+                await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)
+            is_delivered = was_connected and not self.reader.is_dropped
         finally:
             self._bytes -= size
-            if self.is_full and self._bytes <= UNREAD_BYTES_MAX:
-                self._on_room()
+            if self.is_full or self._hold.size:
+                self._count()
             if self._paused and not self._is_waking:
                 self._wake_paused()
             if not is_delivered:

@@ -15,11 +15,12 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from contextlib import aclosing, suppress
+from functools import partial
 from time import perf_counter
 from typing import Annotated, Any
 
 from aiohttp import WSCloseCode, WSMsgType, hdrs, web
-from msgspec import DecodeError, Meta, Raw, Struct
+from msgspec import DecodeError, Meta, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.json import encode
@@ -36,7 +37,7 @@ from mufakat_server.common.yielding import in_batches
 from mufakat_server.raft.requests.flow_control import ClientActivity, ClientQuota
 from mufakat_server.services.base.api.call import CREDIT_MAX
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.api.operation import GET, AtOnce, Kind, Operation, Text
+from mufakat_server.services.base.api.operation import AtOnce, Kind, Operation, Text
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
@@ -44,7 +45,7 @@ from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 from ..client_addresses import authority_of
 from ..failures import to_api_error
 from ..large_requests import decode_large
-from ..large_responses import LargeResponse
+from ..large_responses import LargeResponse, hold_response, is_read
 from .call import StreamCall
 from .frames import (
     EVENT_STATUS,
@@ -62,8 +63,6 @@ from .waiting import RENEWALS, WaitingRequests, decode_wait
 
 #: Maximum number of requests in progress on one stream. Waiting requests have their own limit.
 REQUESTS_MAX = 10_000
-#: A full send buffer still accepts a read's response up to this size.
-SHORT_RESPONSE_BYTES_MAX = 1_024
 #: How long a stopping node waits for the requests in progress on its streams.
 LEAVE_SECONDS_MAX = 2.0
 
@@ -102,10 +101,6 @@ class CreditBody(CancelBody, forbid_unknown_fields=True):
     count: Annotated[int, Meta(ge=1, le=CREDIT_MAX)]
 
 
-def _is_read(operation: Operation) -> bool:
-    return operation.right == "reader" or operation.at.method == GET
-
-
 class Stream:
     """One client's stream.
 
@@ -135,7 +130,7 @@ class Stream:
         self._is_page = PAGE_SUBPROTOCOL in map(str.strip, offered.split(","))
         self._socket = socket
         self._find = find
-        self.outbox = Outbox(request, socket, context.settings, self.is_disconnected, self._on_overflow)
+        self.outbox = Outbox(request, socket, context, self.is_disconnected, self._on_overflow)
         self._asker = ClientActivity()
         #: This stream's flow control quotas. Each Raft group has one for renewals (True), and one for other commands.
         self._quotas: dict[tuple[str, bool], ClientQuota] = {}
@@ -363,7 +358,7 @@ class Stream:
         self._tasks[asked.id] = self._loop.create_task(self._answer(asked, operation, work), name=operation.name)
 
     def _answer_at_once(self, asked: StreamRequest, operation: Operation, at_once: AtOnce, is_alone: bool) -> bool:
-        """Returns False if the request needs a task."""
+        """Returns False if the caller must start a task for the request."""
         if self.context.starting or self.context.damaged:
             return False
         status, began, call = 200, perf_counter(), StreamCall(self, operation.group, asked)
@@ -371,15 +366,20 @@ class Stream:
             answer = at_once(call, decode_body(bytes(asked.body), operation.body))
             if answer is None:
                 return False
-            if call.has_large_answer:
-                self.outbox.send_large(LargeResponse(self.context, [[asked.id, 200, answer]]))
+            encoded = b"" if call.has_large_answer else encode([(asked.id, 200, answer)])
+            if not encoded or len(encoded) > self.outbox.small_bytes_max:
+                if missing := self._send_counted(call, operation, asked.id, answer, encoded[1:-1]):
+                    work = partial(self._execute, wait_bytes=missing)
+                    self._tasks[asked.id] = self._loop.create_task(self._answer(asked, operation, work))
+                    return True
             elif is_alone:
-                self.outbox.send_now(encode([(asked.id, 200, answer)]))
+                self.outbox.send_now(encoded)
             else:
-                self.outbox.send(encode_response(asked.id, 200, answer))
+                self.outbox.send(encoded[1:-1])
         except Exception as error:
             refusal = to_api_error(error, operation)
             status = refusal.status
+            call.try_hold(0)
             self.outbox.send(encode_error(asked.id, refusal))
         self._count(operation, status, perf_counter() - began, is_declined=False)
         return True
@@ -424,14 +424,17 @@ class Stream:
         call = StreamCall(self, operation.group, asked)
         status, encoded, is_declined = 200, b"", False
         try:
-            answer = await work(call, operation, asked)
-            if call.has_large_answer:
-                self.outbox.send_large(LargeResponse(self.context, [[asked.id, status, answer]]))
-            else:
-                encoded = encode_response(asked.id, status, answer)
-                if self.outbox.is_full and len(encoded) > SHORT_RESPONSE_BYTES_MAX and _is_read(operation):
-                    self._send_beside_buffer(encoded)
-                    encoded = b""
+            while True:
+                answer = await work(call, operation, asked)
+                encoded = b"" if call.has_large_answer else encode_response(asked.id, status, answer)
+                if encoded and len(encoded) <= self.outbox.small_bytes_max:
+                    break
+                missing, encoded = self._send_counted(call, operation, asked.id, answer, encoded), b""
+                if not missing:
+                    break
+                del answer
+                call.has_large_answer = False
+                await call.wait_hold(missing)
             is_declined = not getattr(answer, "ok", True)
         except (Exception, asyncio.CancelledError) as error:
             call.is_over = True
@@ -442,6 +445,8 @@ class Stream:
             refusal = to_api_error(error, operation) if isinstance(error, Exception) else refused("cancelled")
             status, encoded = refusal.status, encode_error(asked.id, refusal)
         finally:
+            if call.hold is not None:
+                call.hold.resize(0)
             del self._tasks[asked.id]
             if asked.id in self._waiting.operations:
                 self._waiting.remove(asked.id)
@@ -449,18 +454,24 @@ class Stream:
             self.outbox.send(encoded, call.undo, is_urgent=operation.name in RENEWALS)
         self._count(operation, status, perf_counter() - began, is_declined=is_declined)
 
-    def _send_beside_buffer(self, encoded: bytes) -> None:
-        """Queues a read's response as a large one. It is a copy, unlike the others, so it has a lower limit."""
-        limit = self.context.space.memory_limit_bytes // 8
-        if limit and self.context.large_responses.used >= limit:
-            raise refused(
-                "overloaded", f"This node's memory for unsent responses ({limit} bytes) is full; try again."
-            )
-        self.outbox.send_large(LargeResponse(self.context, [Raw(encoded)]))
+    def _send_counted(self, call: StreamCall, operation: Operation, id: int, answer: Any, encoded: bytes) -> int:
+        """Queues a response that needs the node's budget. `encoded` is empty for `Call.has_large_answer`.
+        Returns 0, or the size for which a read must wait before it runs again."""
+        frame = LargeResponse(b"[", encoded, b"]") if encoded else LargeResponse.sharing_values([[id, 200, answer]])
+        if not hold_response(call, operation, len(frame)):
+            return len(frame)
+        hold = call.open_hold()
+        if not encoded or (self.outbox.is_full and is_read(operation)):
+            self.outbox.send_large(frame, hold)
+            call.hold = None
+        else:
+            self.outbox.send(encoded, call.undo, is_urgent=operation.name in RENEWALS)
+            self.outbox.take_over(hold)
+        return 0
 
     def _count(self, operation: Operation, status: int, seconds: float, *, is_declined: bool) -> None:
         metrics = self.context.metrics
-        if self._is_page and _is_read(operation):
+        if self._is_page and is_read(operation):
             metrics.requests[PAGE_READ, status].observe(seconds)
             return
         metrics.mufakat_stream_request_seconds.labels(operation.name, str(status)).observe(seconds)
@@ -469,7 +480,11 @@ class Stream:
         elif status == CLIENT_CLOSED_REQUEST and operation.kind is Kind.ANSWER:
             self.context.note_client_left(operation.name, operation.group)
 
-    async def _execute(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
+    async def _execute(
+        self, call: StreamCall, operation: Operation, asked: StreamRequest, wait_bytes: int = 0
+    ) -> Any:
+        if wait_bytes and call.hold is None:
+            await call.wait_hold(wait_bytes)
         if operation.name in LARGE_OPERATIONS and len(memoryview(asked.body)) > self.context.settings.body_bytes_max:
             body = await decode_large(memoryview(asked.body), operation.body, self.context)
         else:
@@ -492,10 +507,12 @@ class Stream:
                         if not await credit.take():
                             raise refused("stopping")
                         payload = {"event": event.name, "position": event.position, "data": event.data}
-                        self.outbox.send(encode_response(asked.id, EVENT_STATUS, payload))
+                        self.outbox.send(encode_response(asked.id, EVENT_STATUS, payload), event.undo)
                         del event, payload
                     # Otherwise each idle subscription would keep its last events in memory.
                     batch.clear()
+                    if call.hold is not None:
+                        self.outbox.take_over(call.hold)
                     await self.outbox.wait_capacity()
             return {"ok": True}
         finally:

@@ -1,10 +1,11 @@
-"""Limits the memory that the large commands, open transactions and replies of all Redis clients of a node take.
+"""Limits the memory that the large commands and open transactions of all Redis clients of a node take.
 
 While the budget is used up, connections that need more memory wait in order of arrival. One connection may still
 continue. Otherwise incomplete commands could fill the budget, and wait for each other for ever.
 
 `common.byte_budget` cannot do this job. Its callers take a known size in advance, and never wait while they hold
 bytes. A Redis command does not announce its total size, so a connection grows step by step and reports afterwards.
+Replies count against the node's `response_budget` instead.
 """
 
 from collections.abc import Callable
@@ -13,8 +14,6 @@ from collections.abc import Callable
 FREE_BYTES = 1280 << 10
 #: The budget is the maximum size of a command, but at least this.
 BUDGET_BYTES_MIN = 64 << 20
-#: The reply to a write cannot wait. Its client is disconnected if the others hold this multiple of the budget.
-OVERDRAFT_FACTOR_MAX = 4
 #: While connections wait, a client that holds a part of the budget must send or read at this rate.
 HOLDER_BYTES_PER_SECOND_MIN = 256 << 10
 
@@ -48,10 +47,6 @@ class MemoryBudget:
             proceed()
         else:
             self.waiting[connection] = proceed
-
-    def is_overdrawn_for(self, connection: object) -> bool:
-        others_bytes = self.held_bytes - self.held.get(connection, 0)
-        return connection is not self._exempt and others_bytes > OVERDRAFT_FACTOR_MAX * self.bytes_max
 
     def _may_grow(self, connection: object) -> bool:
         if self.held_bytes < self.bytes_max:

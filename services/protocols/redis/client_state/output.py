@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Any, Literal, NamedTuple
 
 from mufakat_server.common.system.runtime import settle
+from mufakat_server.services.base.node.response_budget import Reader
 
 from ..resp.replies import OK, PIECE_BYTES, encode_in_pieces, encode_short, estimated_bytes
 
@@ -69,7 +70,7 @@ class Output:
 
     __slots__ = (
         "_next_turn", "_on_drained", "_transport", "backlog", "backlog_bytes", "drained", "held", "is_paused",
-        "replies", "reply_bytes", "transmit", "written_bytes",
+        "reader", "replies", "reply_bytes", "transmit",
     )  # fmt: skip
 
     def __init__(self, transport: asyncio.Transport, on_drained: Callable[[], None]) -> None:
@@ -85,8 +86,8 @@ class Output:
         #: The size of the backlog, by `Unsent.kind`.
         self.backlog_bytes = {"encoded": 0, "reply": 0, "shared": 0}
         self._next_turn: asyncio.Handle | None = None
-        #: Total bytes given to the transport, except by the fast path of local hits.
-        self.written_bytes = 0
+        #: Counts the bytes given to the transport, except by the fast path of local hits.
+        self.reader = Reader(transport)
         #: True while the transport's buffer is full.
         self.is_paused = False
         #: Set while writing is paused or there is a backlog. Completes when both have ended.
@@ -177,7 +178,7 @@ class Output:
             return
         if isinstance(output, bytes):
             if not self.backlog:
-                self.written_bytes += len(output)
+                self.reader.written_bytes += len(output)
                 self.transmit(output)
                 return
             output = Unsent(iter([output]), len(output), "encoded")
@@ -206,7 +207,7 @@ class Output:
                 self.backlog_bytes[kind] -= size
             else:
                 left -= 0 if kind == "encoded" else len(piece)
-                self.written_bytes += len(piece)
+                self.reader.written_bytes += len(piece)
                 self.transmit(piece)
         if self.is_paused or self._transport.is_closing():
             return

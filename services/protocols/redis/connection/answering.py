@@ -12,7 +12,7 @@ from ..parts import local_redis
 from ..resp.errors import Unblocked, from_api
 from ..resp.replies import NO_ARRAY, RedisError, Replies
 from ..session import SLOW_WORDS_MAX, Session
-from ..table import Arguments, Command, metric_name_of
+from ..table import COMMANDS, Arguments, Command, metric_name_of
 from .flow_control import FlowControl
 from .turn import Turn
 
@@ -56,7 +56,7 @@ class Responder:
             self._counts.replied(name, reply, seconds)
             if self.blocked_s:
                 self._counts.waited(name, began + seconds - self.blocked_s)
-            self.reply(reply)
+            self.reply(reply, arguments, queue)
         if self.blocked_s:
             seconds, self.blocked_s = self.blocked_s - began, 0.0
         # An unknown command may be a mistyped `AUTH`. A client without a token must not push entries out of the log.
@@ -80,7 +80,7 @@ class Responder:
                     break
             else:
                 self._counts.done(command.name).observe(seconds)
-                self.reply(outcome)
+                self.reply(outcome, batch[position][1])
         return [] if session.is_ending else batch[len(outcomes) :]
 
     def _log_slow_batch(self, batch: list[ClientCommand], seconds: float) -> None:
@@ -107,20 +107,24 @@ class Responder:
         else:
             self.reply(from_api(rejection))
 
-    def reply(self, reply: Any) -> None:
-        """Buffers the reply to one command."""
+    def reply(self, reply: Any, arguments: Arguments | None = None, queue: list[ClientCommand] | None = None) -> None:
+        """Buffers the reply to one command. `queue` has the commands of the transaction that was open before it."""
         session, output = self._session, self._output
         # As in Redis, `CLIENT REPLY` does not drop the confirmations of subscriptions.
         is_dropped = session.dropped_replies and type(reply) is not Replies
         size = 0 if is_dropped else output.add_reply(reply, session.protocol)
         if session.dropped_replies:
             session.dropped_replies -= 1
-        self._flow.reserved_bytes = 0
-        if output.backlog:
-            self._flow.abort_if_overdrawn()
+        if output.backlog or self._flow.hold.size:
+            self._flow.count_replies(has_effect=arguments is not None and _has_effect(arguments, queue))
         self._turn.commands += 1
         self._turn.reply_bytes += size
         self._usage.requests += 1
+
+
+def _has_effect(arguments: Arguments, queue: list[ClientCommand] | None) -> bool:
+    commands = [command for command, _ in queue] if queue else [COMMANDS[arguments[0].upper()]]
+    return any(each.right != "reader" for each in commands)
 
 
 def _with_commands(arguments: Arguments, queue: list[ClientCommand]) -> Arguments:

@@ -473,14 +473,14 @@ class RedisConnection(asyncio.Protocol):
                     continue
                 flow.release_commands(keeps_last=following is not None)
                 if flow.record_memory() and session.queue is not None:
-                    await flow.reserve(0)
+                    await flow.reserve()
                 following = self._reply_local_hits(session, self._next() if following is None else following)
                 if following is not None:
                     batch, following = self._collect_batch(session, following)
                 elif self._parser.chunks:
                     await asyncio.sleep(0)
                     if flow.record_memory():
-                        await flow.reserve(0)
+                        await flow.reserve()
                 elif output.held.parts and not (self._is_eof or transport.is_closing()):
                     # Keep reading, so that a further `SUBSCRIBE` does not wait for the confirmation of this one.
                     flow.continue_reading(is_serving=True)

@@ -1,4 +1,4 @@
-"""Decides when a Redis connection reads, and reports the connection's memory to the node's budget.
+"""Decides when a Redis connection reads, and reports its input and its replies to the node's budgets.
 
 A connection stops reading while a command runs, or while it waits for memory. But it *reads ahead* while the client
 does not read its replies, because many libraries send a whole pipeline before they read the first reply.
@@ -9,6 +9,7 @@ from typing import Any
 
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
+from mufakat_server.services.base.node.response_budget import LIMIT_NAME, SMALL_BYTES_MAX, Hold
 from mufakat_server.services.cache.request_limits import limits_of
 
 from ..client_state.memory_budget import FREE_BYTES
@@ -26,6 +27,9 @@ BLOCKED_BYTES_MAX = 1 << 20
 UNAUTHENTICATED_BYTES_MAX = 256 << 10
 #: Memory overhead per watched key.
 WATCHED_OVERHEAD_BYTES = 300
+#: The reply to a write or a transaction cannot wait. If it has over `FREE_BYTES`, and the others hold this multiple
+#: of the budget for responses, its client is disconnected.
+OVERDRAFT_FACTOR_MAX = 2
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -37,8 +41,8 @@ class FlowControl:
     """
 
     __slots__ = (
-        "_budget", "_output", "_parser", "_queued_bytes", "_reads_until", "_reservation", "_session", "_transport",
-        "expected_bytes", "reserved_bytes",
+        "_budget", "_output", "_parser", "_queued_bytes", "_reads_until", "_reservation", "_responses",
+        "_session", "_transport", "expected_bytes", "hold",
     )  # fmt: skip
 
     def __init__(self, session: Session, transport: asyncio.Transport, parser: CommandParser) -> None:
@@ -47,12 +51,14 @@ class FlowControl:
         self._parser = parser
         self._output = session.output
         self._budget = local_redis(session.call.context).budget
+        self._responses = session.call.context.responses
+        #: Counts the replies in the backlog, or the reply to a read that has waited for the budget.
+        self.hold = Hold(self._responses, self._output.reader, session.call.group)
         #: While a command runs, reading pauses once the total of bytes received on this connection exceeds this.
         self._reads_until = 0
         #: The memory of the open transaction when the running command began. It is still in use during `EXEC`.
         self._queued_bytes = 0
-        #: The memory that is set aside for the reply to the running command, and the wait for that memory.
-        self.reserved_bytes = 0
+        #: The wait for memory for more input.
         self._reservation: asyncio.Future[None] | None = None
         #: The size of the reply to the next command, if it is known in advance.
         self.expected_bytes = 0
@@ -72,8 +78,8 @@ class FlowControl:
         Returns None if the server is not waiting for the client."""
         if self in self._budget.waiting:
             return None
-        is_paused = self._output.is_paused
-        position = self._parser.total_bytes + self._output.written_bytes - self._transport.get_write_buffer_size()
+        is_paused, written = self._output.is_paused, self._output.reader.written_bytes
+        position = self._parser.total_bytes + written - self._transport.get_write_buffer_size()
         if self.delays_others and (is_paused or not is_serving or self._session.waiter is not None):
             return "memory", position
         if is_paused or self._transport.is_closing():
@@ -110,16 +116,16 @@ class FlowControl:
             self.continue_reading(is_serving=True)
         if self._output.drained is not None:
             await self._output.drained
+        self.count_replies()
         self.record_memory()
 
     def record_memory(self) -> bool:
         """Updates the budget. Returns True if the connection needs the budget's permission to read more."""
         input_bytes = self._parser.held_bytes + self._queued_bytes
-        size = input_bytes + self.reserved_bytes + self._output.backlog_bytes["reply"]
-        if size > FREE_BYTES or self in self._budget.held:
+        if input_bytes > FREE_BYTES or self in self._budget.held:
             if input_bytes <= FREE_BYTES and self._reservation is None and self in self._budget.waiting:
                 self._budget.waiting.pop(self)()
-            self._budget.record(self, size)
+            self._budget.record(self, input_bytes)
         return input_bytes > FREE_BYTES
 
     def release_commands(self, *, keeps_last: bool = False) -> None:
@@ -135,6 +141,7 @@ class FlowControl:
         self._parser.clear()
         self._budget.waiting.pop(self, None)
         self._budget.record(self, 0)
+        self.hold.resize(0)
 
     async def run_within_budget(self, arguments: Arguments) -> Any:
         """Runs one command. If there is no memory for the reply to a read, waits and then reads again."""
@@ -143,31 +150,38 @@ class FlowControl:
             session.is_aborted = session.queue is not None
             raise _too_large(session)
         size, self.expected_bytes = self.expected_bytes, 0
-        if size <= FREE_BYTES:
+        if not size:
             reply = await session.answer(arguments)
-            if self._budget.held_bytes < self._budget.bytes_max:
+            if not self._responses.used:
                 return reply
             command = find(arguments)
-            if not command.is_read or command.on_session or (size := estimated_bytes(reply)) <= FREE_BYTES:
+            if not command.is_read or command.on_session or (size := estimated_bytes(reply)) <= SMALL_BYTES_MAX:
+                return reply
+            if self.hold.try_resize(size):
                 return reply
             del reply
-        await self.reserve(size)
+        if not self.hold.try_resize(size):
+            await self.hold.wait(size)
         return await session.answer(arguments)
 
-    def abort_if_overdrawn(self) -> None:
-        """Disconnects the client if the node has no memory for the large reply in its backlog."""
-        self.record_memory()
-        if self._output.backlog_bytes["reply"] > FREE_BYTES and self._budget.is_overdrawn_for(self):
-            address, advice = self._session.call.asked_from, "raise MUFAKAT_CACHE_COMMAND_BYTES_MAX"
-            log.warning("no memory for the reply to a Redis client", address=address, advice=advice)
+    def count_replies(self, *, has_effect: bool = False) -> None:
+        """Reports the replies in the backlog to the node's budget. `has_effect` tells that the last one belongs to a
+        write, which may have removed its data. The client is disconnected if that reply is far above the budget."""
+        size, budget, reader = self._output.backlog_bytes["reply"], self._responses, self._output.reader
+        size = size if size > SMALL_BYTES_MAX else 0
+        reader.is_pinned = bool(size) and (has_effect or reader.is_pinned)
+        if size > FREE_BYTES and not self.hold.size and budget.used > OVERDRAFT_FACTOR_MAX * budget.bytes_max:
+            address = self._session.call.asked_from
+            log.warning("no memory for the reply to a Redis client", address=address, limit=LIMIT_NAME)
             self._session.is_ending = True
             self._output.abort()
+            size = 0
+        self.hold.resize(size)
 
-    async def reserve(self, size: int) -> None:
-        """Waits until the connection may take more memory, and sets `size` bytes aside for the next reply."""
+    async def reserve(self) -> None:
+        """Waits until the connection may take more memory for its input."""
 
         def proceed() -> None:
-            self.reserved_bytes = size
             self.record_memory()
             settle(reservation, None)
 

@@ -5,6 +5,7 @@ import socket
 
 import pytest
 
+from mufakat_server.services.base.node import response_budget
 from mufakat_server.services.protocols.redis.parts import local_redis
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import said
@@ -108,7 +109,6 @@ async def test_large_transactions_wait_for_each_other_without_a_deadlock(redis, 
 STALLS = {
     "command": said("ECHO", LARGE)[:-1],
     "transaction": said("MULTI") + said("SET", "b", VALUE) * 4,
-    "reply": said("MGET", *"aaaa") * 2,
 }
 
 
@@ -116,28 +116,28 @@ STALLS = {
 async def test_a_stalled_client_delays_only_large_commands_until_its_timeout(redis, client, budget, stall):
     await client("SET", "a", VALUE)
     listener, waiting = redis.listeners["node1"], [await redis.connect() for _ in range(2)]
-    for _ in range(1 + (stall == "reply")):
-        stalled = await redis.connect()
-        connection = await stop_reading(redis, stalled)
-        stalled.writer.write(STALLS[stall])
-        await eventually(lambda each=connection: budget.held.get(each._flow, 0) > 2_600_000)
+    stalled = await redis.connect()
+    connection = await stop_reading(redis, stalled)
+    stalled.writer.write(STALLS[stall])
+    await eventually(lambda: budget.held.get(connection._flow, 0) > 2_600_000)
 
-    replies = asyncio.gather(waiting[0]("ECHO", LARGE), waiting[1]("MGET", *"aaa"))
+    replies = asyncio.gather(*(each("ECHO", LARGE) for each in waiting))
     await eventually(lambda: len(budget.waiting) == 2 and connection.progress())
 
     assert await client.together(("INCR", "n"), ("GET", "a")) == [1, VALUE]
     for now in (0.0, 100.0):
         for each in tuple(listener._open):
             listener._look_at(each, now)
-    assert await replies == [LARGE, [VALUE] * 3]
+    assert await replies == [LARGE] * 2
 
 
-async def test_unread_replies_that_cannot_wait_have_a_limit(redis, client, neighbour, budget):
+async def test_unread_replies_that_cannot_wait_have_a_limit(redis, client, neighbour, monkeypatch):
+    monkeypatch.setattr(response_budget, "BYTES_MAX", 1 << 20)
     await client("SET", "a", VALUE)
     transaction = said("MULTI") + said("GET", "a") * 8 + said("EXEC")
     await stop_reading(redis, client)
     client.writer.write(transaction)
-    await eventually(lambda: budget.held)
+    await eventually(lambda: redis.cluster.hosts["node1"].responses.used)
 
     neighbour.writer.write(transaction)
 
