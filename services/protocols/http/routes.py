@@ -190,8 +190,8 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     answer, content = await execute(operation, call, body)
     response: web.StreamResponse
     if isinstance(content, LargeResponse):
-        headers = {hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-store"}
-        response = web.StreamResponse(headers={**headers, **sick_headers(call.context)})
+        response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-store"})
+        response.headers.update(sick_headers(call.context))
         await deliver(call, partial(write_large, request, response, call, content, JSON_END))
     elif type(answer) is Text:
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})

@@ -237,7 +237,7 @@ def try_hold(call: Call[QueueMachine], queue: str, size: int) -> bool:
 
 
 def _hold_result(call: Call[QueueMachine], queue: str, result: DequeueResult) -> int:
-    """Sets the real size of the response. Returns that size if it does not fit and the request can wait, or else 0."""
+    """Sets the real size of the response. Returns it if it does not fit and the request can wait, or else 0."""
     messages = result.get("messages")
     size = response_bytes(messages) if messages else len(result.get("item", b""))
     if size <= SHORT_BYTES_MAX and call.hold is None:

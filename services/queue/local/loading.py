@@ -79,7 +79,7 @@ class PayloadLoader:
             await self._pops_ended.wait()
 
     def expect(self, source: Source, count: int) -> tuple[str, int, int]:
-        """Estimates the result of a dequeue of `count` messages: its queue, the messages to `claim`, and its bytes."""
+        """Estimates a dequeue of `count` messages. Returns its queue, the messages to `claim`, and its bytes."""
         machine, name = self._node.machine, source if isinstance(source, str) else ""
         if not machine.has_state:
             return name, 0, 0

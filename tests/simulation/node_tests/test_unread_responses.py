@@ -2,7 +2,6 @@
 
 import asyncio
 from itertools import count
-from math import inf
 from random import Random
 
 import aiohttp
@@ -108,8 +107,7 @@ def test_clients_that_do_not_read_stay_within_the_budget_and_delay_no_reader(sit
 
     site.run(story)
 
-    # The reply to a transaction cannot wait, so it exceeds the budget until the stalled clients are disconnected.
-    assert SIZE < site.peak <= (inf if way == "redis transaction" else BOUND)
+    assert SIZE < site.peak <= BOUND
 
 
 def test_the_crowd_exceeds_the_bound_without_the_budget(site):
@@ -225,14 +223,13 @@ def test_the_budget_follows_the_memory_limit_and_shows_in_the_metrics(site):
 @seeds(3, nightly=40)
 def test_generated_mixes_keep_the_bound_and_serve_all_who_read(site, seed):
     random = Random(seed)
-    waiting_ways = [way for way in WAYS if way != "redis transaction"]
     # A crowd of stalled pops may delay the large pops of other queues, because the node cannot disconnect it.
-    repeatable_ways = [way for way in waiting_ways if "pop" not in way]
+    repeatable_ways = [way for way in WAYS if "pop" not in way]
     names = [f"bad{number}" for number in range(random.choice([1, 3]))]
 
     async def stall():
         await asyncio.sleep(random.uniform(0, 4))
-        await site.ask(random.choice(waiting_ways), random.choice(names))
+        await site.ask(random.choice(WAYS), random.choice(names))
 
     async def read_slowly():
         await asyncio.sleep(random.uniform(0, 4))
@@ -245,7 +242,9 @@ def test_generated_mixes_keep_the_bound_and_serve_all_who_read(site, seed):
     async def read():
         for _ in range(8):
             await asyncio.sleep(random.uniform(0, 1))
-            assert await site.seconds_to_read(random.choice(repeatable_ways), "good") < 1
+            way = random.choice(repeatable_ways)
+            # The whole cache is one source, so its readers wait in one line with its stalled clients.
+            assert await site.seconds_to_read(way, "good") < (2 if way in CACHE_WAYS else 1), way
 
     async def story():
         for name in names:

@@ -85,6 +85,7 @@ PAGE_SUBPROTOCOL = "mufakat.page"
 PAGE_READ = RequestKind("node.page")
 
 Find = Callable[[str, "Stream"], Operation]
+Work = Callable[[StreamCall, Operation, StreamRequest], Any]
 
 log = SparseLog(get_logger("services.http.stream"))
 
@@ -351,7 +352,7 @@ class Stream:
         except ApiError as error:
             self.outbox.send(encode_error(asked.id, error))
             return
-        work = self._execute
+        work: Work = self._execute
         if operation.kind is Kind.EVENTS:
             # A `$credit` in the same frame is handled before the task starts.
             work, self._credits[asked.id] = self._stream_events, Credit(asked.options.credit)
@@ -416,9 +417,7 @@ class Stream:
             if not call.has_proposed:
                 self._cancel(of)
 
-    async def _answer(
-        self, asked: StreamRequest, operation: Operation, work: Callable[[StreamCall, Operation, StreamRequest], Any]
-    ) -> None:
+    async def _answer(self, asked: StreamRequest, operation: Operation, work: Work) -> None:
         """Runs a request and queues its response or its error."""
         began = perf_counter()
         call = StreamCall(self, operation.group, asked)

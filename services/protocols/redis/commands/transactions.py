@@ -18,7 +18,7 @@ from mufakat_server.services.cache.request_limits import limits_of
 
 from ..client_state.watches import Watch
 from ..resp.key_names import name_of
-from ..resp.replies import NO_ARRAY, OK, Encoded, RedisError, encode
+from ..resp.replies import NO_ARRAY, OK, Encoded, RedisError, encode, estimated_bytes
 from ..session import Session
 from ..table import Arguments, Command, connection
 from ..writes.batch import COMMANDS_MAX, is_for_origin
@@ -36,6 +36,12 @@ async def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: 
                 return [NO_ARRAY]
             request.watched, request.watched_index = watch.versions, session.call.node().applied_index()
         outcomes = await session.run_request(request, is_read=True, tries_locally=is_read_only)
+        if is_read_only and session.call.context.responses.used and len(queue) <= COMMANDS_MAX:
+            size = estimated_bytes(outcomes)
+            if not session.call.try_hold(size):
+                # Like a single read, the transaction runs again when the node has memory for its reply.
+                outcomes = []
+                await session.call.wait_hold(size)
     return outcomes
 
 

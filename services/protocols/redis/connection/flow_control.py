@@ -5,6 +5,7 @@ does not read its replies, because many libraries send a whole pipeline before t
 """
 
 import asyncio
+from math import inf
 from typing import Any
 
 from mufakat_server.common.system.runtime import settle
@@ -27,8 +28,8 @@ BLOCKED_BYTES_MAX = 1 << 20
 UNAUTHENTICATED_BYTES_MAX = 256 << 10
 #: Memory overhead per watched key.
 WATCHED_OVERHEAD_BYTES = 300
-#: The reply to a write or a transaction cannot wait. If it has over `FREE_BYTES`, and the others hold this multiple
-#: of the budget for responses, its client is disconnected.
+#: The reply to a write cannot wait. If it has over `FREE_BYTES`, and the others hold this multiple of the budget
+#: for responses, its client is disconnected.
 OVERDRAFT_FACTOR_MAX = 2
 
 log = SparseLog(get_logger("services.redis"))
@@ -53,7 +54,9 @@ class FlowControl:
         self._budget = local_redis(session.call.context).budget
         self._responses = session.call.context.responses
         #: Counts the replies in the backlog, or the reply to a read that has waited for the budget.
-        self.hold = Hold(self._responses, self._output.reader, session.call.group)
+        self.hold = session.call.hold = Hold(self._responses, self._output.reader, session.call.group)
+        # A Redis command has no deadline.
+        session.call.waits_until_s = inf
         #: While a command runs, reading pauses once the total of bytes received on this connection exceeds this.
         self._reads_until = 0
         #: The memory of the open transaction when the running command began. It is still in use during `EXEC`.
@@ -155,13 +158,11 @@ class FlowControl:
             if not self._responses.used:
                 return reply
             command = find(arguments)
-            if not command.is_read or command.on_session or (size := estimated_bytes(reply)) <= SMALL_BYTES_MAX:
-                return reply
-            if self.hold.try_resize(size):
+            if not command.is_read or command.on_session or session.call.try_hold(size := estimated_bytes(reply)):
                 return reply
             del reply
-        if not self.hold.try_resize(size):
-            await self.hold.wait(size)
+        if not session.call.try_hold(size):
+            await session.call.wait_hold(size)
         return await session.answer(arguments)
 
     def count_replies(self, *, has_effect: bool = False) -> None:

@@ -134,14 +134,14 @@ async def test_a_stalled_client_delays_only_large_commands_until_its_timeout(red
 async def test_unread_replies_that_cannot_wait_have_a_limit(redis, client, neighbour, monkeypatch):
     monkeypatch.setattr(response_budget, "BYTES_MAX", 1 << 20)
     await client("SET", "a", VALUE)
-    transaction = said("MULTI") + said("GET", "a") * 8 + said("EXEC")
+    transaction = said("MULTI") + said("INCR", "n") + said("GET", "a") * 8 + said("EXEC")
     await stop_reading(redis, client)
     client.writer.write(transaction)
     await eventually(lambda: redis.cluster.hosts["node1"].responses.used)
 
     neighbour.writer.write(transaction)
 
-    assert await neighbour.reader.read() == b"+OK\r\n" + b"+QUEUED\r\n" * 8
+    assert await neighbour.reader.read() == b"+OK\r\n" + b"+QUEUED\r\n" * 9
 
 
 @pytest.mark.nightly
