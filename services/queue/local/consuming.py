@@ -233,7 +233,7 @@ def try_hold(call: Call[QueueMachine], queue: str, size: int) -> bool:
     """Like `Call.try_hold`, but counts the response for its queue."""
     if size > call.small_bytes_max():
         call.open_hold().source = f"{call.group}:{queue}"
-    return call.try_hold(size)
+    return call.hold is None or call.try_hold(size)
 
 
 def _hold_result(call: Call[QueueMachine], queue: str, result: DequeueResult) -> int:

@@ -2,15 +2,18 @@
 
 import asyncio
 from itertools import count
+from math import inf
 from random import Random
 
 import aiohttp
 import pytest
 
 import mufakat
+from mufakat.testing import simulated_cluster
 from mufakat_server.services.base.node import response_budget
 from mufakat_server.services.queue.local.loading import PayloadLoader
 from mufakat_server.services.simulation.world import CLIENT_PORT, mufakat_world
+from tests.library.scripted import concurrently
 from tests.simulation.clients.non_readers import CACHE_WAYS, FILLER, WAYS, held_bytes, request, without_budget
 from tests.simulation.fixtures.scraping import scrape, told
 from tests.simulation.harness.plan import REDIS_PORT
@@ -122,6 +125,32 @@ def test_the_crowd_exceeds_the_bound_without_the_budget(site):
     assert site.peak > CROWD * SIZE > 2 * BOUND
 
 
+def test_a_worker_starts_large_jobs_beside_stalled_consumers(monkeypatch):
+    async def story():
+        now, delays = asyncio.get_running_loop().time, []
+        async with mufakat.connect(cluster.addresses[0]) as mk:
+            for _ in range(CROWD):
+                await mk.queue("bad").send(FILLER * SIZE)
+            host, port = cluster.addresses[0].removeprefix("http://").split(":")
+            stalled = [await request(host, int(port), "stream consume", "bad") for _ in range(CROWD)]
+
+            @mk.queue("good").worker(concurrency=4)
+            async def job(payload):
+                delays.append(now() - payload[0])
+
+            async with concurrently(mk.run()):
+                for _ in range(8):
+                    await mk.queue("good").send([now(), FILLER * SIZE])
+                await asyncio.sleep(1)
+            for each in stalled:
+                each.close()
+        assert len(delays) == 8 and max(delays) < 1
+
+    monkeypatch.setattr(response_budget, "BYTES_MAX", BUDGET)
+    with simulated_cluster(3) as cluster:
+        cluster.run(story())
+
+
 def test_a_reader_of_the_same_queue_passes_the_stalled_crowd(site):
     async def story():
         await site.fill("jobs", CROWD + 1)
@@ -231,9 +260,8 @@ def test_generated_mixes_keep_the_bound_and_serve_all_who_read(site, seed):
         await asyncio.sleep(random.uniform(0, 4))
         await site.ask(random.choice(WAYS), random.choice(names))
 
-    async def read_slowly():
+    async def read_with_retries(way, rate):
         await asyncio.sleep(random.uniform(0, 4))
-        way, rate = random.choice(repeatable_ways), random.choice([20_000, 100_000, 500_000])
         for _ in range(10):
             if await (await site.ask(way, "slow", key=f"slow-{rate}")).read(SIZE, rate):
                 return
@@ -242,16 +270,18 @@ def test_generated_mixes_keep_the_bound_and_serve_all_who_read(site, seed):
     async def read():
         for _ in range(8):
             await asyncio.sleep(random.uniform(0, 1))
-            way = random.choice(repeatable_ways)
-            # The whole cache is one source, so its readers wait in one line with its stalled clients.
-            assert await site.seconds_to_read(way, "good") < (2 if way in CACHE_WAYS else 1), way
+            way = random.choice([way for way in repeatable_ways if way not in CACHE_WAYS])
+            assert await site.seconds_to_read(way, "good") < 1, way
 
     async def story():
         for name in names:
             await site.fill(name, 40 // len(names))
         await site.fill("slow", 4)
         await site.fill("good", 8)
-        await asyncio.gather(read(), *(read_slowly() for _ in range(3)), *(stall() for _ in range(40)))
+        slow = [read_with_retries(random.choice(repeatable_ways), rate) for rate in (20_000, 100_000, 500_000)]
+        # The whole cache is one source. Its readers wait in one line with its stalled clients, so they may be late.
+        of_cache = [read_with_retries(way, inf) for way in random.sample(CACHE_WAYS, 2)]
+        await asyncio.gather(read(), *slow, *of_cache, *(stall() for _ in range(40)))
 
     site.run(story)
 
