@@ -129,7 +129,7 @@ ROWS = [
     fixed("cache", "upload_bytes_max", "cache.replicated.uploads.UPLOADS_BYTES_MAX", 1, _put_large, API, ""),
     fixed("cache", "all large bodies", "base.node.context.LARGE_REQUESTS_BYTES_MAX", 3 * MIB, _put_large, API, ""),
     fixed(
-        "cache", "all unsent responses", "base.node.context.LARGE_RESPONSES_BYTES_MAX", 3 * MIB, waiting(_get_large)
+        "cache", "node_response_bytes_max", "base.node.response_budget.BYTES_MAX", MIB, waiting(_get_large), API, None
     ),
     fixed(
         "cache",

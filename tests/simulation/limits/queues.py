@@ -106,6 +106,10 @@ async def _read_nothing(client: Client, protocol: str) -> None:
     stream.abort()
 
 
+async def _read_nothing_together(client: Client, protocol: str) -> None:
+    await asyncio.gather(*(_read_nothing(client, protocol) for _ in range(3)))
+
+
 _Q = "queue.replicated.model.limits"
 ROWS = [
     *of_each_group("queue", _send_with_headers, WITH_SQS, _receive_without_key),
@@ -175,6 +179,15 @@ ROWS = [
     ),
     fixed("queue", "lists_bytes_max", f"{_Q}.LISTS_BYTES_MAX", 3_000, _receive_from_list, API, ""),
     fixed("queue", "consumers_max", f"{_Q}.CONSUMERS_MAX", 2, _send_and_receive, API, ""),
+    fixed(
+        "queue",
+        "node_response_bytes_max",
+        "base.node.response_budget.BYTES_MAX",
+        512 * KIB,
+        _read_nothing_together,
+        (STREAM,),
+        "disconnected",
+    ),
     Pressure(
         "queue",
         "unread responses",
