@@ -59,7 +59,18 @@ PLAIN = QueueSettings(
 MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "features", "limits", "payloads", "store"))
 #: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
 STORE = Conversion(
-    moved=("bytes", "calendar", "dead_bytes", "large_bytes", "messages", "next_id", "next_receipt", "time_ms"),
+    moved=(
+        "bytes",
+        "calendar",
+        "dates",
+        "dead_bytes",
+        "large_bytes",
+        "memory_bytes",
+        "messages",
+        "next_id",
+        "next_receipt",
+        "time_ms",
+    ),
     replaced=(
         "changed_queues",
         "dispatcher",
@@ -76,7 +87,6 @@ STORE = Conversion(
         "bytes_by_source",
         "consumers",
         "cutoffs",
-        "dates",
         "dedup_bytes",
         "garbage",
         "has_more_idle",
@@ -85,6 +95,8 @@ STORE = Conversion(
         "leftovers",
         "popped",
         "queues_due",
+        "reserved_bytes",
+        "reserving_id",
     ),
 )
 QUEUE = Conversion(
@@ -94,10 +106,11 @@ QUEUE = Conversion(
         "dead",
         "dead_by_age",
         "dead_bytes",
-        "dead_large_bytes",
+        "dead_memory_bytes",
         "delayed",
         "in_flight",
         "lanes",
+        "memory_bytes",
         "ready",
         "settings",
     ),

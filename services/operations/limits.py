@@ -166,6 +166,6 @@ def _rooms(machine: ServiceMachine) -> dict[str, LimitUsage]:
     in_memory: WhenFull = "evicts" if size.evictable_bytes else "rejects"
     rooms = {
         MEMORY_ROOM: LimitUsage(room.memory_bytes, size.data_bytes, "Bytes that fit into memory.", in_memory),
-        DISK_ROOM: LimitUsage(room.disk_bytes, size.data_bytes, "Bytes that fit on the disks.", "rejects"),
+        DISK_ROOM: LimitUsage(room.disk_bytes, size.disk_bytes, "Bytes that fit on the disks.", "rejects"),
     }
     return {name: each for name, each in rooms.items() if each.value != AMPLE}

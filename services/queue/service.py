@@ -10,15 +10,16 @@ from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP
 from .api import moves, operations, schedules, sweeps
-from .local.history import QueueHistory
+from .local.keeping import CHECK_MS, QueueKeeper
 from .local.largest_queues import LargestQueues
 from .local.leader.dates import report_dates
 from .local.leader.moves import carry_out_moves
 from .local.leader.schedules import run_schedules
 from .local.leader.sweeps import finish_sweeps
 from .local.loading import FORGET_MS, PayloadLoader
-from .local.metrics import Deliveries, QueueMetrics, dead_fullness, fullness
 from .local.parts import LocalQueues
+from .local.reporting.history import QueueHistory
+from .local.reporting.metrics import Deliveries, QueueMetrics, dead_fullness, fullness
 from .local.requeuing import AbandonedDeliveries, UndeliveredMessages
 from .local.waiting import WaitLists
 from .replica import QueueReplica, store_of
@@ -38,6 +39,8 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     deliveries = Deliveries()
     loader = PayloadLoader(node, context.background)
     node.on_pulse(Chore(loader.forget_removed, FORGET_MS, context.environment.clock_ms).run_if_due)
+    keeper = QueueKeeper(node, wait_lists, context.background)
+    node.on_pulse(Chore(keeper.check, CHECK_MS, context.environment.clock_ms).run_if_due)
     largest = LargestQueues(context, node)
     context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
     context.metrics.mufakat_queue_dead_fullness_ratio.watch(lambda: dead_fullness(node.machine))

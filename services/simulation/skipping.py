@@ -136,8 +136,7 @@ class Skipping:
                 store, features = store_of(replica), features_of(replica)
                 if features.sweeps.running or not all(is_blocked(store, each) for each in features.moves.running()):
                     yield self._loop.now_us
-                dated = store.dates.first()
-                for next_ms in (features.schedules.next_ms(), None if dated is None else dated[0]):
+                for next_ms in (features.schedules.next_ms(), store.dates.next_due_ms()):
                     if next_ms is not None:
                         yield self._loop.now_us + next_ms * 1000 - context.host_state.wall_clock.now_us()
 

@@ -6,7 +6,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps import scanning
 from tests.library.queue_tools import simulated
 
 CHANGES = {
@@ -63,7 +63,7 @@ def test_command_line_works_on_one_group(queue, cli, key):
 @pytest.mark.long
 @simulated
 async def test_redrive_in_several_steps_counts_the_rest_of_its_group(cluster, mk, monkeypatch, caplog):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 1)
     queue = mk.queue("q")
     for group in "ababababa":
         await queue.send(1, group=group)

@@ -8,7 +8,7 @@ import mufakat
 import mufakat.sync
 from mufakat_cli.queue import admin
 from mufakat_server.services.queue.local.leader import moves
-from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps import scanning
 from tests.library.queue_tools import replicated, simulated
 
 
@@ -25,7 +25,7 @@ def two_dead(node, key):
 @pytest.mark.long
 @replicated("queue")
 async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 1)
     queue, seen = mk.queue("jobs"), asyncio.Queue()
     await queue.send_many(range(200))
     purging = asyncio.create_task(queue.purge(progress=lambda *counts: seen.put_nowait(counts)))
@@ -40,7 +40,7 @@ async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
 @pytest.mark.long
 @simulated
 async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, monkeypatch, caplog):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 1)
     queue = mk.queue("jobs")
     await queue.send_many(range(5))
     for message in await queue.take_many(5):

@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
-from mufakat_server.services.queue.local import metrics
-from mufakat_server.services.queue.local.worst_queues import WORST_QUEUES_MAX
+from mufakat_server.services.queue.local.reporting import metrics
+from mufakat_server.services.queue.local.reporting.worst_queues import WORST_QUEUES_MAX
 from mufakat_server.services.simulation.skipping import Skipping
 from mufakat_server.services.simulation.world import CLIENT_PORT, mufakat_world
 from tests.monitoring.actions import WITH_REDIS, call, post, redis, repeating, restart, sqs

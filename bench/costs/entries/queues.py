@@ -24,6 +24,7 @@ from mufakat_server.services.queue.replicated.model.commands import (
     EnqueueBatch,
     Extend,
     GiveBack,
+    KeepQueues,
     More,
     Nack,
     Pop,
@@ -298,6 +299,13 @@ def change_the_delay() -> Ready:
     return Ready(group, (ChangeDelay("q.fifo", MINUTE_MS, 0),), key="key")
 
 
+def keep_queues() -> Ready:
+    group, names = Group(QueueMachine), tuple(f"q{number}" for number in range(BATCH_MAX))
+    for name in names:
+        group.apply(Configure(name))
+    return Ready(group, (KeepQueues(names),))
+
+
 def redrive() -> Ready:
     return Ready(dead(), (Redrive("q"),), key="key")
 
@@ -307,7 +315,7 @@ def purge() -> Ready:
 
 
 def purge_another_queue() -> Ready:
-    """The purge scans 5,000 messages of another queue before it finds its only message."""
+    """The only message of the queue has a higher id than 5,000 messages of another queue."""
     group = filled()
     group.apply(Enqueue("other", b"1"))
     return Ready(group, (Purge("other", ALL_STATES),))
@@ -506,6 +514,7 @@ CASES = (
     Case("reach the dates of 5,000 messages", (ReachDate,), reach_dates),
     Case("report a short disk", (ReportDisk,), report_disk),
     Case("end the delay of 5,000 messages of a FIFO queue", (ChangeDelay,), change_the_delay),
+    Case("keep 1,000 idle queues", (KeepQueues,), keep_queues),
     Case("put 5,000 dead letters back", (Redrive,), redrive),
     Case("purge 5,000 messages", (Purge,), purge),
     Case("purge 5,000 dead letters", (Purge,), purge_dead_letters),

@@ -317,7 +317,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The queue {{ $labels.queue }} is filling the limit {{ $labels.limit }}
-            description: "{{ $value | humanizePercentage }} is used. At the limit, only nearly empty queues accept sends."
+            description: "{{ $value | humanizePercentage }} is used. From 89%, the largest queue may refuse sends."
             runbook: docs/operate/alerts.md#mufakatqueuefull
             runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueFull"
 

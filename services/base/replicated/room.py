@@ -20,7 +20,7 @@ SHORTAGES = {
 
 
 class Room(NamedTuple):
-    """Upper bounds for `Footprint.data_bytes`."""
+    """Upper bounds for `Footprint.data_bytes` and `Footprint.disk_bytes`."""
 
     memory_bytes: int = AMPLE
     disk_bytes: int = AMPLE
@@ -43,6 +43,15 @@ class Footprint(NamedTuple):
     #: Further state in memory and in snapshots, which the state machine does not compare with the room. As a part of
     #: `data_bytes`, it would raise the room, and the data could grow by that much.
     other_bytes: int = 0
+    #: The part of `data_bytes` that is reserved for the growth of existing data, and is not allocated yet.
+    reserved_bytes: int = 0
+    #: Only for a backlog: its size with the large payloads.
+    backlog_bytes: int | None = None
+
+    @property
+    def disk_bytes(self) -> int:
+        """The size that the state machine compares with the room on disk."""
+        return self.data_bytes if self.backlog_bytes is None else self.backlog_bytes
 
 
 class Absent(NamedTuple):

@@ -22,7 +22,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 23
+KNOWN = 24
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -191,6 +191,20 @@ OWN_SCHEDULES_SINCE = 23
 DECLARED_COPIES_SINCE = 23
 #: Lock: a lock remembers its last four periods that name a date.
 DATED_PERIODS_SINCE = 23
+
+# Version 24. Queue: `KeepQueues`.
+#: Queue: the queues take turns at their due timers and rechecks. Before, the earliest timer of all goes first.
+TIMER_TURNS_SINCE = 24
+#: Queue: the messages without a group take one turn together, and a group keeps its place at each priority.
+EQUAL_TURNS_SINCE = 24
+#: Queue: a purge, a delete and the move of a small queue use the queue's indexes. Before, they scan all messages.
+OWN_SCANS_SINCE = 24
+#: Queue: the walk of a move skips a blocked message group, and returns to it. Before, it waits there.
+SKIPPING_SINCE = 24
+#: Queue: the memory limit reserves the growth of each new message.
+GROWTH_SINCE = 24
+#: Queue: a queue may take only its share of each limit for all messages, and a reason that does not fit is shortened.
+SHARES_SINCE = 24
 
 
 class UnknownCommand(ValueError):

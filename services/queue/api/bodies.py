@@ -16,8 +16,9 @@ from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.clock import Moment, since_1970_ms
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
 
+from ..replicated.delivery.views import Place
 from ..replicated.inspection.descriptions import StateName
-from ..replicated.inspection.queries import STATES, Cursor, parse_cursor
+from ..replicated.inspection.queries import STATES, parse_cursor
 from ..replicated.model.commands import (
     Ack,
     AckBatch,
@@ -78,7 +79,10 @@ Dedup = Annotated[
         "`dedup_window`"
     ),
 ]
-Reason = Annotated[Annotated[str, Meta(max_length=REASON_MAX)] | None, Meta(description="a reason, shown by peek")]
+Reason = Annotated[
+    Annotated[str, Meta(max_length=REASON_MAX)] | None,
+    Meta(description="a reason, shown by peek; shortened if the queue lacks space"),
+]
 Hold = Annotated[
     Literal["group", "queue"] | None, Meta(description="stop the message's whole group or queue during the `delay`")
 ]
@@ -530,7 +534,7 @@ def queue_of(body: PeekQuery) -> str:
     return QUEUE_DEFAULT if body.queue is UNSET else body.queue
 
 
-def cursor_after(body: PeekQuery) -> Cursor | None:
+def cursor_after(body: PeekQuery) -> Place | None:
     """Returns the cursor in `after`, or None for the first page. Raises ApiError 400 if the cursor is invalid."""
     path = parse_cursor(body.after, body.state)
     if path is None and body.after:

@@ -174,12 +174,11 @@ async def ask(
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
     If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it.
     `bytes_min` is the size of an earlier result that did not fit. Raises like `Call.wait_hold`."""
-    node, local = call.node(), local_queues(call.context)
-    reserved, is_pop = 0, isinstance(command, Pop)
+    local, is_pop = local_queues(call.context), isinstance(command, Pop)
+    queue, claimed, reserved = "", 0, 0
     if call.stays_connected and (is_pop or call.given_key is not None):
         reserved = _response_bytes_max(call, command)
         await call.reserve_room(reserved)
-    queue, count = "", 0
     try:
         if is_pop:
             call.open_hold().reader.is_pinned = True
@@ -188,45 +187,58 @@ async def ask(
             if (size := max(size, bytes_min)) <= SHORT_BYTES_MAX or try_hold(call, queue, size):
                 break
             await call.wait_hold(size)
-        if count := found:
-            local.loader.claim(queue, count)
+        if claimed := found:
+            local.loader.claim(queue, claimed)
         if local.replica.stored_payload_bytes():
             await _read_ahead(call, command)
-        if isinstance(command, Pop):
-            with local.loader.delaying_stop():
-                result = await call.replicate_at(node, command, original)
-                if not (missing := _hold_result(call, queue, result)):
-                    if type(result.get("item")) is PayloadRef:
-                        await _load_item(local.loader, result)
-                    return result
-        else:
-            if call.given_key is None:
-                call.on_undelivered = local.undelivered.requeue
-            if isinstance(command, DequeueFromSet) and command.key in store_of(node).dispatcher.lists:
-                result = await call.replicate_at(node, replace(command, names=()), original or command)
-                if result.get("reason") == UNKNOWN_LIST:
-                    result = await call.replicate_at(node, command, original)
-            else:
-                result = await call.replicate_at(node, command, original)
-            if call.given_key is None:
-                call.undo = partial(local.undelivered.requeue, result)
-            if not (missing := _hold_result(call, queue, result)):
-                for message in result.get("messages", ()):
-                    if type(message["payload"]) is PayloadRef:
-                        await _load_messages(call, result)
-                        break
-                return result
-            if call.given_key is None:
-                await give_back(call, result["messages"])
-                call.undo = None
+        outcome = await (_pop if is_pop else _dequeue)(call, command, original, queue)
     finally:
-        if count:
-            local.loader.claim(queue, -count)
+        if claimed:
+            local.loader.claim(queue, -claimed)
         if reserved:
             call.release_room(reserved)
-    del result
-    await call.wait_hold(missing)
-    return await ask(call, command, original, missing)
+    if not isinstance(outcome, int):
+        return outcome
+    await call.wait_hold(outcome)
+    return await ask(call, command, original, outcome)
+
+
+async def _pop(call: Call[QueueMachine], command: Take, original: Take | None, queue: str) -> DequeueResult | int:
+    """Returns the result, or its size if it does not fit and the request must ask again."""
+    loader = local_queues(call.context).loader
+    with loader.delaying_stop():
+        result = await call.replicate_at(call.node(), command, original)
+        if missing := _hold_result(call, queue, result):
+            return missing
+        if type(result.get("item")) is PayloadRef:
+            await _load_item(loader, result)
+        return result
+
+
+async def _dequeue(call: Call[QueueMachine], command: Take, original: Take | None, queue: str) -> DequeueResult | int:
+    """Like `_pop`, for the other commands."""
+    local = local_queues(call.context)
+    node, has_key = local.replica, call.given_key is not None
+    if not has_key:
+        call.on_undelivered = local.undelivered.requeue
+    if isinstance(command, DequeueFromSet) and command.key in store_of(node).dispatcher.lists:
+        result = await call.replicate_at(node, replace(command, names=()), original or command)
+        if result.get("reason") == UNKNOWN_LIST:
+            result = await call.replicate_at(node, command, original)
+    else:
+        result = await call.replicate_at(node, command, original)
+    if not has_key:
+        call.undo = partial(local.undelivered.requeue, result)
+    if missing := _hold_result(call, queue, result):
+        if not has_key:
+            await give_back(call, result["messages"])
+            call.undo = None
+        return missing
+    for message in result.get("messages", ()):
+        if type(message["payload"]) is PayloadRef:
+            await _load_messages(call, result)
+            break
+    return result
 
 
 def try_hold(call: Call[QueueMachine], queue: str, size: int) -> bool:

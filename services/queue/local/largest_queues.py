@@ -4,7 +4,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replica import store_of
-from ..replicated.admission.capacity import largest_queue
+from ..replicated.admission.totals import largest_queue
 from ..replicated.machine import QueueMachine
 
 #: The search for the largest queue visits all queues, so its result is reused for this long.

@@ -84,13 +84,8 @@ class PayloadLoader:
         if not machine.has_state:
             return name, 0, 0
         store = machine.inner.store
-        if not store.large_bytes:
-            # All payloads are short, so the mean is good enough, and much cheaper.
-            if count == 1 or not store.bytes:
-                return name, 0, 0
-            stored = len(store.messages)
-            size = min(count, stored) * (store.bytes // stored + ENVELOPE_BYTES)
-            return name, 0, min(size, DELIVERY_BYTES_MAX)
+        if count == 1 and not store.large_bytes:
+            return name, 0, 0
         if isinstance(source, str):
             return self._expect_of(store.queues[source], count) if source in store.queues else (name, 0, 0)
         queues = store.dispatcher.next_queues(source, 1 if source.is_strict else AHEAD_QUEUES_MAX)
@@ -101,9 +96,15 @@ class PayloadLoader:
             # `bytes` includes over half of `ENVELOPE_BYTES` for each message.
             return queue.name, 0, 2 * queue.bytes
         store, found, size = self._node.machine.inner.store, 0, 0
+        if not store.large_bytes:
+            # All payloads are short, so the mean is good enough, and much cheaper.
+            size = min(count, queue.ready) * (queue.bytes // len(queue) + ENVELOPE_BYTES)
+            return queue.name, 0, min(size, DELIVERY_BYTES_MAX)
         if count := min(count, store.dispatcher.deliverable(queue.name)):
             skipped = min(self._claimed.get(queue.name, 0), AHEAD_MAX)
-            for message_id in deque(islice(store.messages.existing(upcoming(queue)), skipped + count), count):
+            for message_id in deque(
+                islice(store.messages.existing(upcoming(store.dispatcher, queue)), skipped + count), count
+            ):
                 found, size = found + 1, size + store.messages[message_id].content_bytes
                 if size >= DELIVERY_BYTES_MAX:
                     break
@@ -179,8 +180,9 @@ class PayloadLoader:
 
     def _upcoming(self, name: str) -> Iterator[int]:
         """Yields the ids of the ready messages in about the order of their delivery, and some of removed messages."""
-        queue = self._node.machine.inner.store.queues.get(name)
-        return iter(()) if queue is None or queue.settings.paused else upcoming(queue)
+        store = self._node.machine.inner.store
+        queue = store.queues.get(name)
+        return iter(()) if queue is None or queue.settings.paused else upcoming(store.dispatcher, queue)
 
     async def _fill(self, listed: list[Listed]) -> list[int]:
         found = await self._node.read_payloads(listed)

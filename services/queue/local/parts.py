@@ -7,10 +7,10 @@ from operator import attrgetter
 from mufakat_server.services.base.node.context import NodeContext
 
 from ..replica import QueueReplica
-from .history import QueueHistory
 from .largest_queues import LargestQueues
 from .loading import PayloadLoader
-from .metrics import Deliveries
+from .reporting.history import QueueHistory
+from .reporting.metrics import Deliveries
 from .requeuing import AbandonedDeliveries, UndeliveredMessages
 from .waiting import WaitLists
 

@@ -116,7 +116,7 @@ def _adds_data(store: QueueStore, command: Send) -> bool:
     return any(not each.dedup_id or first_with(store, each.queue, each.dedup_id) is None for each in messages)
 
 
-def _check_space(call: Call[QueueMachine], result: CommandResult) -> None:
+def _check_space(call: Call[QueueMachine], result: SendResult) -> None:
     """Raises `ApiError` (429) with the name of the largest queue if a limit for all messages has rejected a send."""
     limit = exceeded_total(result)
     name = None if limit is None else local_queues(call.context).largest.of(limit)

@@ -17,6 +17,7 @@ disconnect cancels its task. So a waiting consumer costs no processor time.
 import asyncio
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from itertools import chain
 from math import inf
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
@@ -122,6 +123,10 @@ class WaitLists:
     def has_ready(self, source: Source) -> bool:
         """Returns True if a dequeue would find a message in this node's state."""
         return self._node.machine.has_state and self._node.machine.inner.has_ready(source)
+
+    def names(self) -> list[str]:
+        """Returns the queues that the consumers name, some of them repeatedly. A prefix names no queue."""
+        return [*map(str, self._of_queues), *chain.from_iterable(each.places for each in self._of_sets.values())]
 
     def waiting_for(self, queues: Collection[str]) -> tuple[dict[str, int], int]:
         """Returns the number of waiting consumers that each of these queues could serve, and the number that any

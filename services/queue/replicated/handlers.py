@@ -46,6 +46,7 @@ def handlers_of(
             commands.ConfigureGroup.handled_by(
                 lambda context, command: configuring.configure_group(store, capacity, command)
             ),
+            commands.KeepQueues.handled_by(lambda context, command: configuring.keep_queues(store, context, command)),
             commands.Redrive.handled_by(lambda context, command: redrive(store, context, command)),
             commands.Purge.handled_by(lambda context, command: steps.purge(store, context, command)),
             commands.Delete.handled_by(lambda context, command: old.delete(store, context, command)),

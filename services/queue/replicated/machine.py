@@ -21,12 +21,15 @@ from mufakat_server.services.base.replicated.versions import (
     BOUNDED_SINCE,
     CHOSEN_RETENTION_SINCE,
     DEAD_KEPT_SINCE,
+    GROWTH_SINCE,
     PAYLOAD_FILES_SINCE,
     STORED_VERSION_SINCE,
+    TIMER_TURNS_SINCE,
 )
 
-from .admission.capacity import Capacity, total_usage
+from .admission.capacity import Capacity
 from .admission.old import unset_old_default
+from .admission.totals import MEMORY_LIMIT, memory_usage, total_usage
 from .features import Features
 from .handlers import handlers_of
 from .life_cycle import expiry, transitions
@@ -40,12 +43,14 @@ from .model.limits import (
     EXPIRED_PER_ENTRY_MAX,
     FORGOTTEN_PER_ENTRY_MAX,
     GARBAGE_PER_ENTRY,
+    GROWTH_BYTES,
     LARGE_PAYLOAD_BYTES,
     LIMITS,
+    MESSAGE_OVERHEAD_BYTES,
     SHARED_DELIVERIES_MAX,
 )
 from .model.messages import Message
-from .model.queue_sets import Source
+from .model.queue_sets import Source, members_among
 from .model.results import DequeueResult
 from .moves.apply import needed_queues
 from .persistence import snapshots
@@ -108,12 +113,16 @@ class QueueMachine:
         return self.store.dispatcher.has_ready(source)
 
     def may_have_ready(self, source: Source, now_ms: int) -> bool:
-        """Like `has_ready`, but also returns True if any queue has an overdue timer, such as the end of a delay. The
-        next log entry handles overdue timers, which may make a message ready."""
-        if self.store.dispatcher.has_ready(source):
+        """Like `has_ready`, but also returns True if one of the source's queues has an overdue timer, such as the end
+        of a delay. The next log entries handle overdue timers, which may make a message ready."""
+        store = self.store
+        if store.dispatcher.has_ready(source):
             return True
-        due_ms, opening_ms = self.store.calendar.next_due_ms(), self.store.dispatcher.next_opening_ms()
-        return (due_ms is not None and due_ms <= now_ms) or (opening_ms is not None and opening_ms <= now_ms)
+        due = [*store.calendar.due_queues(now_ms)] if now_ms >= store.calendar.quiet_until_ms else []
+        if store.dispatcher.usage.has_limits:
+            due += store.dispatcher.opening_queues(now_ms)
+        found = map(store.queues.get, members_among(source, due)) if due else ()
+        return any([queue is not None and not queue.settings.paused for queue in found])
 
     def can_batch(self, command: Command) -> bool:
         """Returns True if the command is cheap enough to share a log entry with other commands."""
@@ -169,7 +178,8 @@ class QueueMachine:
             left = due_max = min(due_max, DUE_ALONE_MAX if command is None else DUE_BEFORE_COMMAND_MAX)
             store.expiry_budget = min(DUE_PER_ENTRY_MAX, EXPIRED_PER_ENTRY_MAX)
         if now_ms >= store.calendar.quiet_until_ms:
-            while left and (message_id := store.calendar.pop_due(now_ms)) is not None:
+            takes_turns = context.version >= TIMER_TURNS_SINCE
+            while left and (message_id := store.calendar.pop_due(now_ms, takes_turns=takes_turns)) is not None:
                 transitions.on_due(store, context, message_id)
                 left -= 1
         if store.queues_due:
@@ -197,7 +207,7 @@ class QueueMachine:
         if store.dispatcher.in_flight_max != self.limits.in_force["in_flight_per_queue_max"]:
             return store.time_ms
         messages_ms = store.calendar.next_due_ms()
-        queues_ms = store.queue_calendar.next_due_ms() if store.queues_due else None
+        queues_ms = first[0] if store.queues_due and (first := store.queue_calendar.first()) else None
         if store.popped.bytes and (popped_ms := store.popped.next_due_ms()) is not None:
             queues_ms = popped_ms if queues_ms is None else min(queues_ms, popped_ms)
         if store.dispatcher.usage.has_limits and (limits_ms := store.dispatcher.next_due_ms()):
@@ -207,12 +217,17 @@ class QueueMachine:
         return min(messages_ms, queues_ms)
 
     def footprint(self) -> Footprint:
-        store, schedules = self.store, self.features.schedules
-        tables_bytes = store.dedup_bytes + store.declared_bytes + schedules.bytes + store.dispatcher.lists.bytes
+        store = self.store
+        limit = {name: self.limits.value(name, store.version) for name in total_usage(store)}
+        stored_max = min(limit["bytes_max"], limit["disk_bytes_max"])
+        if store.version >= GROWTH_SINCE:
+            stored_max += stored_max // MESSAGE_OVERHEAD_BYTES * GROWTH_BYTES
         return Footprint(
-            total_usage(store)["memory_bytes_max"] + tables_bytes,
-            min([self.limits.value(name, store.version) for name in total_usage(store)]),
+            memory_usage(store) + self.features.schedules.bytes,
+            min(limit[MEMORY_LIMIT], stored_max),
             payload_bytes=store.large_bytes + store.popped.bytes,
+            reserved_bytes=store.reserved_bytes,
+            backlog_bytes=store.bytes,
         )
 
     def used(self) -> dict[str, int]:

@@ -8,7 +8,7 @@ from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.operations.request_metrics import EMPTY_COUNTS, RequestMetrics
-from mufakat_server.services.queue.local import history as queue_history
+from mufakat_server.services.queue.local.reporting import history as queue_history
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.simulated_requests import ask, send
 

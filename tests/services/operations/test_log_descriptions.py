@@ -71,6 +71,7 @@ EXAMPLES: list[tuple[Command, str]] = [
     (queue.Configure("q", dead_letter_queue=S, labels=((S, S),)), "queue.config q"),
     (queue.ReachDate(5), "queue.release_due_messages"),
     (queue.ReportDisk("node1", True), "queue.report_disk node1"),
+    (queue.KeepQueues(("q",)), "queue.keep_awaited_queues q"),
     (queue.ChangeDelay("q", 1, 2), "queue.change_delay q"),
     (queue.Redrive("q"), "queue.redrive q"),
     (queue.Purge("q", (1,)), "queue.purge q"),

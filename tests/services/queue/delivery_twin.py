@@ -12,6 +12,7 @@ from typing import Any
 from mufakat_server.services.base.replicated.versions import (
     CANCELLED_EXTEND_SINCE,
     DEAD_MARK_SINCE,
+    EQUAL_TURNS_SINCE,
     UNORDERED_GROUPS_SINCE,
 )
 from mufakat_server.services.queue.replicated.model import commands
@@ -21,6 +22,8 @@ from tests.services.queue.limits_model import is_too_fast, per_ms
 Scope = tuple[str, str]
 PLAIN = {"concurrency": 0, "per_second": 0, "burst": 0, "paused": False, "dead_letter_queue": ""}
 PLAIN |= {"group_concurrency": 1, "group_per_second": 0, "group_burst": 0}
+#: The parts of a lane: the returned messages, those that take one turn together, and those with a turn of their own.
+RETURNED, TOGETHER, ALONE = range(3)
 
 
 @dataclass(eq=False)
@@ -35,10 +38,12 @@ class Job:
     was_delivered: bool = False
     is_dead_letter: bool = False
     is_cancelled: bool = False
-    #: Its sort key among the offered messages of its priority, or None if it is not offered.
+    #: Its part of the lane and its sort key there, or None if it is not offered.
     turn: tuple[int, int] | None = None
     #: True if it was offered ahead of an earlier message while its group had no order.
     has_passed: bool = False
+    #: True while it keeps its turn, although its group has offered a higher priority.
+    is_parked: bool = False
     #: True while it waits for the end of a snooze.
     is_snoozed: bool = False
 
@@ -57,6 +62,8 @@ class DeliveryTwin:
         self._delivered_ms: dict[Scope, list[int]] = defaultdict(list)
         self._queue_turns: dict[str, int] = defaultdict(int)
         self._numbers = count(1)
+        #: Queue and priority -> the number of turns of groups for which the next plain message waits.
+        self._ahead: dict[tuple[str, int], int] = defaultdict(int)
         #: The groups that this command has changed. They get their turns in this order.
         self._changed: list[Scope] = []
 
@@ -91,15 +98,41 @@ class DeliveryTwin:
 
     def offered(self, queue: str, *, is_prefix: bool = False) -> list[Job]:
         """Returns the offered messages in delivery order."""
-        found = [each for each in self._of((queue, ""), "ready") if each.turn and not self._hides(each, is_prefix)]
-        return sorted(found, key=lambda each: (-each.priority, each.turn))
+        found: list[Job] = []
+        for priority in range(9, -1, -1):
+            returned, together, alone = (
+                [each for each in self._part(queue, priority, part) if not self._hides(each, is_prefix)]
+                for part in (RETURNED, TOGETHER, ALONE)
+            )
+            ahead = self._ahead[queue, priority]
+            found += [*returned, *alone[:ahead], *together[:1], *alone[ahead:], *together[1:]]
+        return found
+
+    def _part(self, queue: str, priority: int, part: int) -> list[Job]:
+        jobs = [each for each in self.jobs.values() if each.turn and each.turn[0] == part and each.queue == queue]
+        return sorted((each for each in jobs if each.priority == priority), key=lambda each: each.turn)
+
+    def _put_plain_last(self, job: Job) -> None:
+        self._ahead[job.queue, job.priority] = len(self._part(job.queue, job.priority, ALONE))
+
+    def _end_offer(self, job: Job) -> None:
+        if job.turn and job.turn[0] == ALONE:
+            self._ahead[job.queue, job.priority] = max(0, self._ahead[job.queue, job.priority] - 1)
+        job.turn, job.has_passed, job.is_parked = None, False, False
 
     def _hides(self, job: Job, is_prefix: bool) -> bool:
         return is_prefix and job.is_dead_letter and self.version >= DEAD_MARK_SINCE
 
     def _offer(self, job: Job) -> None:
         goes_ahead = job.was_delivered and (not job.group or self.is_ordered(job.scope))
-        job.turn = (0, job.id) if goes_ahead else (1, next(self._numbers))
+        if goes_ahead:
+            job.turn = RETURNED, job.id
+        elif job.group and self.version >= EQUAL_TURNS_SINCE:
+            job.turn = ALONE, next(self._numbers)
+        else:
+            if not self._part(job.queue, job.priority, TOGETHER):
+                self._put_plain_last(job)
+            job.turn = TOGETHER, next(self._numbers)
 
     def _give_turns(self) -> None:
         """Looks at all groups, so that a group which the product forgets makes a difference."""
@@ -108,21 +141,35 @@ class DeliveryTwin:
             if not (ready := self._of(scope, "ready")):
                 continue
             first = self._first_of(scope, ready)
-            active = next((each for each in ready if each.turn), None)
+            active = next((each for each in ready if each.turn and not each.is_parked), None)
+            parked = {each.priority: each for each in ready if each.is_parked}
+            is_ordered = self.is_ordered(scope)
             if active is not None and active is not first:
-                is_misplaced = active.has_passed if self.is_ordered(scope) else first.priority > active.priority
-                if is_misplaced:
-                    active.turn, active.has_passed, active = None, False, None
+                is_misplaced = active.has_passed if is_ordered else first.priority > active.priority
+                may_park = not is_ordered and self.version >= EQUAL_TURNS_SINCE and active.priority not in parked
+                if is_misplaced and may_park:
+                    active.is_parked, active.has_passed, active = True, False, None
+                elif is_misplaced:
+                    self._end_offer(active)
+                    active = None
             if active is None and self._is_open(scope):
-                self._offer(active := first)
+                active = first if is_ordered else parked.get(first.priority, first)
+                if not active.is_parked:
+                    self._offer(active)
+                active.is_parked = False
             if active is not None and not self.is_ordered(scope):
                 active.has_passed |= any(each.position < active.position for each in ready)
         self._changed.clear()
 
     def _next_of_queue(self, queue: str, is_prefix: bool) -> Job | None:
-        for job in self.offered(queue, is_prefix=is_prefix):
+        while job := next(iter(self.offered(queue, is_prefix=is_prefix)), None):
             if not job.group:
+                if job.turn[0] == TOGETHER:
+                    self._put_plain_last(job)
                 return job
+            if job.is_parked:
+                self._set(job, "ready")
+                continue
             first = self._first_of(job.scope)
             if self.is_ordered(job.scope) and not (job.has_passed or first.was_delivered):
                 first = job
@@ -191,7 +238,8 @@ class DeliveryTwin:
             self._delivered_ms[scope].append(self.now_ms)
 
     def _set(self, job: Job, state: str, after_ms: int = 0) -> None:
-        job.state, job.due_ms, job.turn, job.has_passed = state, after_ms and self.now_ms + after_ms, None, False
+        self._end_offer(job)
+        job.state, job.due_ms = state, after_ms and self.now_ms + after_ms
         self._changed.append(job.scope)
         if state == "gone" or job.is_cancelled:
             del self.jobs[job.id]
@@ -215,8 +263,8 @@ class DeliveryTwin:
         self._give_turns()
 
     def _check_groups(self, queue: str) -> None:
-        held_up = [each for each in self._of((queue, ""), "ready") if not each.turn]
-        self._changed += [each.scope for each in sorted(held_up, key=lambda each: each.position)]
+        waiting = [each for each in self._of((queue, ""), "ready") if not each.turn or each.is_parked]
+        self._changed += [each.scope for each in sorted(waiting, key=lambda each: each.position)]
 
     def enqueue(self, id: int, command: commands.Enqueue) -> None:
         job = self.jobs[id] = Job(id, command.queue, command.group, command.priority, next(self._numbers))

@@ -13,14 +13,8 @@ from typing import Any
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
 from mufakat_server.services.queue.replicated.inspection import queries
 from mufakat_server.services.queue.replicated.model import commands
-from mufakat_server.services.queue.replicated.model.messages import (
-    DEAD,
-    DELAYED,
-    IN_FLIGHT,
-    NO_DETAILS,
-    READY,
-    Message,
-)
+from mufakat_server.services.queue.replicated.model.details import NO_DETAILS
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 from mufakat_server.services.queue.replicated.model.settings import QueueSettings
 from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn
 from mufakat_server.services.queue.replicated.schedules.commands import Fire
@@ -141,9 +135,10 @@ class Ledger:
             store.by_source,
             store.bytes_by_source,
             store.cutoffs,
-            [*store.dates],
+            len(store.dates),
             len(store.calendar),
             len(store.consumers),
+            store.reserved_bytes,
         )
         return self.driver.state(), self.driver.machine.used(), derived, dict(store.leftovers)
 
@@ -172,6 +167,7 @@ class Ledger:
         self.expect(records.keys() == self.present.keys(), "only accepted messages", records)
         for name in self.store.queues:
             self._check_queue(name)
+        self._check_memory(records)
         self._stopped = set(filter(self._has_too_many_dead, self.store.queues))
 
     def _in(self, queue: str, *states: int, group: str = "") -> list[Account]:
@@ -551,6 +547,16 @@ class Ledger:
 
     def _refuses(self, name: str) -> bool:
         return self._is_full(name) or name in self._stopped
+
+    def _check_memory(self, records: dict[int, Message]) -> None:
+        store, sizes = self.store, Counter[tuple[str, bool]]()
+        for id, each in records.items():
+            sizes[each.queue, each.state == DEAD] += store.memory_of(id, each)
+        for name, queue in store.queues.items():
+            counted = queue.memory_bytes - queue.dead_memory_bytes, queue.dead_memory_bytes
+            self.expect(counted == (sizes[name, False], sizes[name, True]), "memory", name)
+        leftovers = sum(store.memory_of(id, store.messages[id]) for id in store.messages.existing(self._deleted))
+        self.expect(store.memory_bytes == sizes.total() + leftovers, "memory", store.memory_bytes)
 
     def _check_queue(self, name: str) -> None:
         queue, now_ms = self.store.queues[name], self.driver.time_ms

@@ -15,6 +15,8 @@ class ReferenceQueues:
         self.next_id = 1
         self.next_receipt = 1
         self.became_ready = 0
+        #: Queue and priority -> the number of turns of groups for which the next message without a group waits.
+        self.ahead: dict[tuple[str, int], int] = {}
         #: Settings of each existing queue.
         self.settings: dict[str, dict[str, int]] = {}
         #: The queues that were announced to waiting consumers.
@@ -28,8 +30,9 @@ class ReferenceQueues:
         self.recent: list[tuple[str, str, int, int]] = []
 
     def advance(self, now_ms: int) -> None:
-        """Handles all due deadlines, ordered by time and then by message id."""
-        while self._do_next_due(now_ms):
+        """Handles all due deadlines. The queues take turns, beginning with the earliest deadline."""
+        served: list[str] = []
+        while self._do_next_due(now_ms, served):
             pass
         for queue in self.settings:
             while (old := self._too_old_or_too_many(now_ms, queue)) is not None:
@@ -37,11 +40,11 @@ class ReferenceQueues:
         self.recent = [each for each in self.recent if each[3] + self.settings[each[0]]["dedup_window_ms"] > now_ms]
         self._let_in_line(now_ms)
 
-    def _do_next_due(self, now_ms: int) -> bool:
+    def _do_next_due(self, now_ms: int, served: list[str]) -> bool:
         due = [(when, m["id"], m) for m in self.messages if (when := self._deadline(m)) and when <= now_ms]
         if not due:
             return False
-        _, _, message = min(due, key=lambda entry: entry[:2])
+        message = self._take_turn(due, served)
         if message["state"] == "in_flight":
             self._give_back(now_ms, message, is_answered=False, is_late=True)
         elif message["state"] == "delayed" and not message["date"] and message["due"] <= now_ms:
@@ -49,6 +52,13 @@ class ReferenceQueues:
         else:
             self._expire(now_ms, message)
         return True
+
+    @staticmethod
+    def _take_turn(due: list[tuple[int, int, dict[str, Any]]], served: list[str]) -> dict[str, Any]:
+        last_turns = {name: turn for turn, name in enumerate(served)}
+        _, _, message = min(due, key=lambda entry: (last_turns.get(entry[2]["queue"], -1), entry[:2]))
+        served.append(message["queue"])
+        return message
 
     def _too_old_or_too_many(self, now_ms: int, queue: str) -> dict[str, Any] | None:
         """Returns the next message to drop: the oldest dead letter if due, or an expired head message."""
@@ -73,10 +83,10 @@ class ReferenceQueues:
         return size + sum(len(text) * (1 if text.isascii() else 4) for text in texts)
 
     def _heads(self, queue: str) -> list[dict[str, Any]]:
-        """Returns the first requeued message and the first never-delivered message of each priority."""
-        heads: dict[tuple[int, bool], dict[str, Any]] = {}
+        """Returns the first message of each part of each priority."""
+        heads: dict[tuple[int, str], dict[str, Any]] = {}
         for message in self._ready(queue):
-            heads.setdefault((message["priority"], message["receipt"] == 0), message)
+            heads.setdefault((message["priority"], self._part_of(message)), message)
         return list(heads.values())
 
     def oldest_age_s(self, now_ms: int, queue: str) -> float | None:
@@ -214,9 +224,9 @@ class ReferenceQueues:
             groups.append((message["queue"], message["group"]))
         self._note(message)
         visibility_ms = command.visibility_ms or self.settings[message["queue"]]["visibility_ms"]
+        self._leave_line(message)
         message.update(
             state="in_flight",
-            in_line=False,
             due=now_ms + visibility_ms,
             receipt=self.next_receipt,
             deliveries=message["deliveries"] + 1,
@@ -387,9 +397,9 @@ class ReferenceQueues:
         return {"ok": True, "changed": len(changed), "more": False, "before_id": self.next_id}
 
     def on_reach_date(self, now_ms: int, command: commands.ReachDate) -> dict[str, Any]:
-        due = [m for m in self.messages if 0 < m["date"] <= command.wall_ms]
-        for message in sorted(due, key=lambda m: m["date"]):
-            self._end_delay(now_ms, message)
+        served: list[str] = []
+        while due := [(m["date"], m["id"], m) for m in self.messages if 0 < m["date"] <= command.wall_ms]:
+            self._end_delay(now_ms, self._take_turn(due, served))
         return {"ok": True}
 
     def _end_delay(self, now_ms: int, message: dict[str, Any]) -> None:
@@ -464,10 +474,12 @@ class ReferenceQueues:
             self._tell(failed)
 
     def _next_ready(self, now_ms: int, queue: str, is_prefix: bool = False) -> dict[str, Any] | None:
-        for message in [m for m in self._ready(queue) if not (is_prefix and m["is_dead_letter"])]:
+        while message := next(iter(self._ready(queue, is_prefix)), None):
             if self.settings[queue]["paused"]:
                 return None
             if not self._is_expired(now_ms, message):
+                if self._part_of(message) == "plain":
+                    self._put_plain_last(message)
                 return message
             self._drop(message)
         return None
@@ -512,6 +524,8 @@ class ReferenceQueues:
 
     def _line_up(self, message: dict[str, Any]) -> None:
         self.became_ready += 1
+        if self._part_of(message) == "plain" and not self._count_beside(message, "plain"):
+            self._put_plain_last(message)
         message.update(in_line=True, place=self.became_ready)
         self._tell(message["queue"])
 
@@ -520,6 +534,7 @@ class ReferenceQueues:
             self.moved[message["queue"], message["group"]] = None
 
     def _drop(self, message: dict[str, Any]) -> None:
+        self._leave_line(message)
         self.messages.remove(message)
         self._note(message)
 
@@ -528,7 +543,8 @@ class ReferenceQueues:
 
     def _bury(self, now_ms: int, message: dict[str, Any], reason: str) -> None:
         self._note_failure(message, reason)
-        message.update(state="dead", in_line=False, date=0, unanswered=0, since=now_ms)
+        self._leave_line(message)
+        message.update(state="dead", date=0, unanswered=0, since=now_ms)
         self._note(message)
         queue = message["queue"]
         to = self.settings[queue]["dead_letter_queue"]
@@ -556,12 +572,35 @@ class ReferenceQueues:
             return "max_messages"
         return "max_bytes" if size > (settings["max_bytes"] or size) else None
 
-    def _ready(self, queue: str) -> list[dict[str, Any]]:
+    def _ready(self, queue: str, is_prefix: bool = False) -> list[dict[str, Any]]:
         ready = [m for m in self.messages if m["queue"] == queue and m["state"] == "ready" and m["in_line"]]
-        return sorted(
-            ready,
-            key=lambda m: (-m["priority"], m["receipt"] == 0, m["id"] if m["receipt"] else m["place"]),
-        )
+        ready.sort(key=lambda m: m["id"] if m["receipt"] else m["place"])
+        ready, found = [m for m in ready if not (is_prefix and m["is_dead_letter"])], []
+        for priority in sorted({m["priority"] for m in ready}, reverse=True):
+            returned, groups, plain = (
+                [m for m in ready if (m["priority"], self._part_of(m)) == (priority, part)]
+                for part in ("returned", "groups", "plain")
+            )
+            ahead = self.ahead.get((queue, priority), 0)
+            found += [*returned, *groups[:ahead], *plain[:1], *groups[ahead:], *plain[1:]]
+        return found
+
+    @staticmethod
+    def _part_of(message: dict[str, Any]) -> str:
+        return "returned" if message["receipt"] else "groups" if message["group"] else "plain"
+
+    def _count_beside(self, message: dict[str, Any], part: str) -> int:
+        lane = [m for m in self._ready(message["queue"]) if m["priority"] == message["priority"]]
+        return sum(self._part_of(m) == part for m in lane)
+
+    def _put_plain_last(self, message: dict[str, Any]) -> None:
+        self.ahead[message["queue"], message["priority"]] = self._count_beside(message, "groups")
+
+    def _leave_line(self, message: dict[str, Any]) -> None:
+        lane = message["queue"], message["priority"]
+        if message["in_line"] and self._part_of(message) == "groups":
+            self.ahead[lane] = max(0, self.ahead.get(lane, 0) - 1)
+        message["in_line"] = False
 
     def _make_ready(self, message: dict[str, Any]) -> None:
         message.update(state="ready", in_line=False)

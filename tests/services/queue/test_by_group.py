@@ -33,7 +33,7 @@ from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYE
 from mufakat_server.services.queue.replicated.moves.apply import is_blocked
 from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.persistence import snapshots
-from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps import scanning
 from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep, SweepStep, fields_of
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import begin, found, go_on, put, ready
@@ -114,7 +114,7 @@ class History:
         while True:
             before, answer = self.messages(), self(command)
             affected = {id for id, each in before.items() if self.messages().get(id) != each}
-            assert affected <= allowed and len(affected) <= steps.SWEEP_PER_ENTRY_MAX
+            assert affected <= allowed and len(affected) <= scanning.SWEEP_PER_ENTRY_MAX
             assert answer.get("count", total) == total
             self.seen[step.OP] += len(affected)
             command = ContinueSweep(int(answer["sweep_id"])) if "sweep_id" in answer else command
@@ -171,7 +171,7 @@ async def test_results_equal_a_scan_of_all_messages(seed, monkeypatch):
         monkeypatch.setattr(group_turns, "RECHECKED_PER_ENTRY_MAX", 2)
         monkeypatch.setattr(group_listing, "SLICE_SIZE", 1)
         monkeypatch.setattr(queries, "SCANNED_MAX", 2)
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", seed % 4 + 1)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", seed % 4 + 1)
     history = History(seed)
     rng = history.rng
     for number in range(24):
@@ -368,7 +368,7 @@ async def test_requests_show_and_change_only_their_group(served):
 
 
 async def test_running_purge_of_a_group_leaves_the_other_groups_alone(served, monkeypatch):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 1)
     await fill(served)
     once = {"queue": "q", "payload": 1, "group": "a", "dedup_id": "d"}
     await served.ok("push", once)
@@ -385,7 +385,7 @@ async def test_running_purge_of_a_group_leaves_the_other_groups_alone(served, mo
     [("a", "b", False), ("a", "a", True), ("a", "", True), ("", "b", True)],
 )
 async def test_purge_waits_only_for_a_redrive_of_its_messages(served, monkeypatch, redriven, purged, waits):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 1)
     for group in "aa":
         await served.ok("push", {"queue": "q", "payload": 0, "group": group})
         await served.ok("reject", await served.delivery("q"))

@@ -4,7 +4,7 @@ import pytest
 
 from mufakat_server.common.settings.tokens import parse_tokens
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.base.replicated.versions import KNOWN, SHARES_SINCE, RaiseVersion
 from mufakat_server.services.queue.local import largest_queues
 from mufakat_server.services.queue.replicated.model.commands import AckThen, Configure, Dequeue, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule
@@ -99,7 +99,9 @@ def test_empty_queue_accepts_messages_while_another_is_full(queue, send, version
 
 
 def test_reserve_is_bounded_per_queue_and_in_total(queue):
+    queue.version = SHARES_SINCE - 1
     fill(queue, "full")
+    queue.raise_to(KNOWN)
 
     assert queue(Enqueue("largest message", b"x" * (4 * MIB - 300)))["ok"]
     counts = [fill(queue, f"q{number}")[0] for number in range(31)]

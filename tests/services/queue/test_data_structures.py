@@ -9,6 +9,9 @@ from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated.indexes import deadlines, fifo
 from mufakat_server.services.queue.replicated.indexes.deadlines import UNSORTED_MAX, DeadlineCalendar
 from mufakat_server.services.queue.replicated.indexes.fifo import CHUNK_IDS, Fifo
+from mufakat_server.services.queue.replicated.indexes.message_table import MessageTable
+from mufakat_server.services.queue.replicated.indexes.timers import QueueTimers
+from mufakat_server.services.queue.replicated.model.messages import new_message
 from tests.tiers import seeds
 
 
@@ -53,6 +56,10 @@ def test_fifo_with_prepended_ids_behaves_like_a_list(monkeypatch):
             fifo.remove(model.pop(rng.randrange(len(model))), model.__contains__)
 
         assert ([each for each in fifo.copy() if each in model], list(frozen)) == (model, before)
+        if model:
+            now, chosen = fifo.copy(), rng.choice(model)
+            assert chosen in fifo and message_id + 1 not in fifo
+            assert [*now.without_first(now.count_through(chosen))] == [*now][[*now].index(chosen) + 1 :]
 
 
 @pytest.mark.long
@@ -136,47 +143,65 @@ def test_add_all_keeps_the_set_sorted(seed, monkeypatch):
     assert max(map(len, ids._chunks)) <= sorted_set.CHUNK_MAX
 
 
+class Calendar:
+    """A `DeadlineCalendar` with its messages."""
+
+    def __init__(self):
+        self._messages = MessageTable()
+        self.real = DeadlineCalendar(self._messages)
+
+    def set(self, queue, message_id, deadline_ms):
+        self._messages.put(message_id, new_message(queue, 0, b"1", 0, 0, 0))
+        self.real.set(queue, message_id, deadline_ms)
+
+
+@pytest.mark.parametrize("takes_turns", [False, True])
 @pytest.mark.parametrize("unsorted_max", [UNSORTED_MAX, 3])
-def test_calendar_matches_a_sorted_list(unsorted_max, monkeypatch):
-    """Covers large buckets, and new deadlines that arrive when only some of the due deadlines have been handled."""
+def test_calendar_matches_a_sorted_list(unsorted_max, takes_turns, monkeypatch):
+    """Covers full buckets, and new deadlines that arrive when only some of the due deadlines have been handled."""
     monkeypatch.setattr(deadlines, "UNSORTED_MAX", unsorted_max)
-    rng = random.Random(3)
-    calendar: DeadlineCalendar[int] = DeadlineCalendar()
-    twin: dict[int, int] = {}
-    now_ms = 0
+    rng, calendar, twin, line, now_ms = random.Random(3), Calendar(), {}, [], 0
+
+    def due():
+        return sorted((due_ms, key, queue) for key, (due_ms, queue) in twin.items() if due_ms <= now_ms)
+
+    def pop_from_twin():
+        found = [each for each in due() if each[2] not in line]
+        while line and not found:
+            first = line.pop(0)
+            found = [each for each in due() if each[2] == first]
+        if found:
+            line.extend([found[0][2]] * takes_turns)
+            del twin[found[0][1]]
+        return found[0][1] if found else None
+
     for message_id in range(1, 4000):
-        deadline_ms = now_ms + rng.choice((1, 10, 900, 5000, 60_000))
-        calendar.set(message_id, deadline_ms)
-        twin[message_id] = deadline_ms
+        deadline_ms, queue = twin[message_id] = now_ms + rng.choice((1, 10, 900, 5000, 60_000)), rng.choice("aaabc")
+        calendar.set(queue, message_id, deadline_ms)
         if rng.random() < 0.5:
-            gone = rng.choice(sorted(twin))
-            calendar.clear(gone, twin.pop(gone))
+            deadline_ms, queue = twin.pop(gone := rng.choice(sorted(twin)))
+            calendar.real.clear(queue, gone, deadline_ms)
         now_ms += rng.choice((0, 0, 1, 300, 2000))
-        due = sorted((due_ms, key) for key, due_ms in twin.items() if due_ms <= now_ms)
-        handled = due[: rng.choice((3, len(due) + 1))]
-        assert [calendar.pop_due(now_ms) for _ in handled] == [key for _, key in handled]
-        for _, key in handled:
-            del twin[key]
-        assert len(calendar) == len(twin)
-        if len(handled) == len(due):
-            assert calendar.pop_due(now_ms) is None
-            next_ms = calendar.next_due_ms()
-            assert calendar.quiet_until_ms <= min(twin.values(), default=now_ms + 1024)
-            assert (next_ms is None) == (not twin)
-            assert next_ms is None or now_ms < next_ms <= min(twin.values()) < next_ms + 1024
+        assert {*calendar.real.due_queues(now_ms)} == {queue for _, _, queue in due()}
+        for _ in range(rng.choice((2, len(twin) + 1))):
+            popped = calendar.real.pop_due(now_ms, takes_turns=takes_turns)
+            assert popped == pop_from_twin()
+            if popped is None:
+                next_ms, first_ms = calendar.real.next_due_ms(), min(twin.values(), default=(now_ms + 1024,))[0]
+                assert calendar.real.quiet_until_ms <= first_ms
+                assert (next_ms is None) == (not twin)
+                assert next_ms is None or now_ms < next_ms <= first_ms < next_ms + 1024
+                break
+        assert len(calendar.real) == len(twin)
 
 
-def test_large_bucket_is_sorted_before_it_is_due(monkeypatch):
-    """With 30,000 equal deadlines, the bucket is sorted only once, when it exceeds `UNSORTED_MAX`."""
-    sizes: list[int] = []
-    sorted_in_runs = deadlines._in_order
-    monkeypatch.setattr(deadlines, "_in_order", lambda bucket: (sizes.append(len(bucket)), sorted_in_runs(bucket))[1])
-    calendar: DeadlineCalendar[int] = DeadlineCalendar()
+def test_equal_deadlines_are_sorted_in_parts_before_they_are_due(monkeypatch):
+    sizes, add = [], QueueTimers.add
+    monkeypatch.setattr(QueueTimers, "add", lambda *given: sizes.append(len(given[2])) or add(*given))
+    calendar = Calendar()
     for message_id in range(30_000):
-        calendar.set(message_id, 30_000)
+        calendar.set("q", message_id, 30_000)
 
-    first = [calendar.pop_due(30_000) for _ in range(3)]
+    first = [calendar.real.pop_due(30_000) for _ in range(3)]
 
-    assert first == [0, 1, 2]
-    assert len(calendar) == 29_997
-    assert sizes == [UNSORTED_MAX + 1]
+    assert (first, len(calendar.real), max(sizes)) == ([0, 1, 2], 29_997, UNSORTED_MAX + 1)

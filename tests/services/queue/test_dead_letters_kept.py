@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.room import AMPLE, SetRoom
-from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, RaiseVersion
+from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, KNOWN, SHARES_SINCE, RaiseVersion
 from mufakat_server.services.queue.replicated import machine
 from mufakat_server.services.queue.replicated.inspection import queries
 from mufakat_server.services.queue.replicated.model.commands import (
@@ -112,8 +112,8 @@ def test_failing_queue_leaves_half_of_scarce_memory_to_the_others():
         ({}, 5 * MIB, LARGE, 6, "max_bytes"),
         ({"disk_bytes_max": 8 * MIB}, 5 * MIB, LARGE, 5, "disk_bytes_max"),
         ({"bytes_max": 8 * MIB}, None, LARGE, 5, "bytes_max"),
-        ({"memory_bytes_max": 6_000}, None, LARGE, 11, "memory_bytes_max"),
-        ({"memory_bytes_max": 6_000}, None, b"x" * 200, 7, "memory_bytes_max"),
+        ({"memory_bytes_max": 19_000}, None, LARGE, 11, "memory_bytes_max"),
+        ({"memory_bytes_max": 13_800}, None, b"x" * 200, 7, "memory_bytes_max"),
     ],
     ids=["default", "own limit", "disk", "all bytes", "memory of large payloads", "memory of small payloads"],
 )
@@ -224,13 +224,15 @@ def test_dead_letter_queue_counts_towards_the_half_and_can_be_moved_back(queue):
     assert (stats(queue).ready, stats(queue).dead_fullness) == (5, 0)
 
 
-def test_failing_queues_leave_half_of_the_reserve_to_the_healthy_ones(queue):
+@pytest.mark.parametrize(("version", "counts"), [(SHARES_SINCE - 1, [129, 129, 6]), (KNOWN, [129, 113, 17])])
+def test_failing_queues_leave_space_to_the_healthy_ones(queue, version, counts):
+    queue.version = version
     queue.machine.limits.set([("disk_bytes_max", 256 * MIB)])
 
     errors = [fail(queue, 999, name)["detail"] for name in "abc"]
 
-    assert [stats(queue, name).dead for name in "abc"] == [129, 129, 6]
-    assert "the messages of all queues" in errors[2]
+    assert [stats(queue, name).dead for name in "abc"] == counts
+    assert ("its share" if version == KNOWN else "the messages of all queues") in errors[2]
     assert queue(Enqueue("healthy", LARGE))["ok"]
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.services.base.replicated.versions import OWN_BUCKETS_SINCE
 from mufakat_server.services.queue.replicated import machine
-from mufakat_server.services.queue.replicated.admission import capacity
+from mufakat_server.services.queue.replicated.admission import capacity, totals
 from mufakat_server.services.queue.replicated.delivery import group_turns
 from mufakat_server.services.queue.replicated.inspection import queries
 from mufakat_server.services.queue.replicated.model.commands import (
@@ -52,7 +52,7 @@ def test_groups_take_turns_up_to_their_own_concurrency(queue):
     queue(ConfigureGroup("q", "c", paused=True))
     fill(queue, "aaaabbbbcc  ")
 
-    assert taken(queue, several=True) == "ab  abbb"
+    assert taken(queue, several=True) == "ab ab bb"
 
 
 def move_all(queue):
@@ -138,7 +138,7 @@ def test_buckets_stop_only_their_own_queue(queue, max_bytes, named):
         queue(Pop("q"))
 
     assert named in result["detail"] and "rates and holds" in result["detail"]
-    assert capacity.largest_queue(queue.machine.store, "memory_bytes_max") == "q"
+    assert totals.largest_queue(queue.machine.store, "memory_bytes_max") == "q"
     stats = queries.describe(queue.machine.store, "q", queue.time_ms)
     assert (stats.bytes, stats.rate_bytes) == (0, queue.machine.used()["memory_bytes_max"])
     assert queue(Enqueue("other", b"1" * 400))["ok"]

@@ -116,7 +116,8 @@ class Race:
     def compare(self):
         store, ready = self.real.machine.store, set()
         for name in QUEUES:
-            offered = [each.msg_id for each in views.places(store.queues[name], None) if not each.position]
+            places = views.places(store.dispatcher, store.queues[name], None)
+            offered = [each.msg_id for each in places if not each.position]
             assert [*store.messages.existing(offered)] == [each.id for each in self.twin.offered(name)]
             assert self.real.machine.has_ready(name) == self.twin.has_ready(name)
             ready |= {(name, None)} if self.twin.has_ready(name) else set()

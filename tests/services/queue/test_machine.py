@@ -73,7 +73,7 @@ class TestLimits:
                 Configure("third"),
             )
         ]
-        queue.machine.limits.set([("bytes_max", 301)])
+        queue.machine.limits.set([("bytes_max", 301), ("memory_bytes_max", 1 << 20)])
         answers.append(queue(Enqueue("small", b"12")))
 
         assert [answer["reason"] for answer in answers] == ["quota"] * 7
@@ -207,8 +207,8 @@ class TestSweeps:
 
     @pytest.fixture(autouse=True)
     def few(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.steps.SWEEP_PER_ENTRY_MAX", 2)
-        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.steps.SCANNED_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.scanning.SWEEP_PER_ENTRY_MAX", 2)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.scanning.SCANNED_PER_ENTRY_MAX", 3)
 
     def test_redrive_resumes_and_skips_newer_dead_letters(self, queue):
         dead_letter(queue, 3)

@@ -25,7 +25,8 @@ def ids_in(driver: Driver, queue: str, state: State) -> list[int]:
     if held is None:
         return []
     if state is State.READY:
-        ids = (each.msg_id for each in views.places(held, None) if each.priority != views.HELD_UP)
+        places = views.places(driver.machine.store.dispatcher, held, None)
+        ids = (each.msg_id for each in places if each.priority != views.HELD_UP)
         return [message_id for message_id in ids if message_id in driver.machine.store.messages]
     return sorted({State.IN_FLIGHT: held.in_flight, State.DELAYED: held.delayed, State.DEAD: held.dead}[state])
 

@@ -3,7 +3,7 @@
 import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.services.queue.local.metrics import (
+from mufakat_server.services.queue.local.reporting.metrics import (
     OTHER_QUEUES,
     QUEUE_LABELS_MAX,
     QUEUES_COUNTED_MAX,

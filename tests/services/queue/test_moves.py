@@ -9,7 +9,7 @@ from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.queue.local.leader import moves as runner
 from mufakat_server.services.queue.local.leader.moves import COUNT_MAX, RateLimiter
 from mufakat_server.services.queue.replicated.model import commands
-from mufakat_server.services.queue.replicated.model.messages import Details
+from mufakat_server.services.queue.replicated.model.details import NO_DETAILS
 from mufakat_server.services.queue.replicated.moves import state as moves
 from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.moves.old import shortened
@@ -47,7 +47,7 @@ def test_dead_letters_return_to_their_source_queues(queue):
     assert [(each["payload"], each["delivery"]) for each in (first, second)] == [(b"1", 1), (b"2", 1)]
     assert ready(queue, "b") == [b"3"]
     details = queue.machine.store.messages.get(int(first["msg_id"])).details
-    assert details == Details(stamp=details.stamp)
+    assert details == NO_DETAILS.changed(stamp=details.stamp)
 
 
 def test_message_that_cannot_be_moved_keeps_its_position(queue):

@@ -7,11 +7,12 @@ import pytest
 from mufakat_server.services.base.replicated.versions import KNOWN, MARKS_SINCE, WALK_SINCE
 from mufakat_server.services.queue.api.preconditions import parse_mark
 from mufakat_server.services.queue.replicated.model import commands
-from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY
+from mufakat_server.services.queue.replicated.model.details import NO_DETAILS
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.replicated.moves import apply
 from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.storage.preconditions import mark_of, settings_version
-from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps import scanning
 from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep, fields_of
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import begin, fail_first, found, go_on, put, ready
@@ -109,7 +110,7 @@ class World:
 def test_a_sweep_affects_exactly_the_messages_that_have_stayed_in_their_state_since_the_mark(
     state, group, monkeypatch
 ):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 2)
     total = 0
     for seed in SEEDS:
         world = World(seed)

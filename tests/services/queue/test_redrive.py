@@ -4,7 +4,7 @@ import pytest
 
 from mufakat_server.services.queue.replicated.model.commands import Configure, Redrive
 from mufakat_server.services.queue.replicated.model.limits import MESSAGE_OVERHEAD_BYTES
-from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps import scanning
 from tests.services.queue.driver import Driver
 from tests.services.queue.move_tools import fail_first, put, ready
 
@@ -35,7 +35,7 @@ def test_redrive_of_log_version_8_ignores_the_limits(dead):
 
 
 def test_message_that_fails_again_during_a_redrive_stays_dead(dead, monkeypatch):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 2)
     first = dead(Redrive("q"))
     fail_first(dead, "q")
 

@@ -243,7 +243,7 @@ async def test_search_is_paginated(served):
 
 async def test_a_queue_is_purged_and_deleted(served, monkeypatch):
     """A purge removes one state, or all messages that are not in flight. A delete with deliveries needs `force`."""
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.steps.SWEEP_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.scanning.SWEEP_PER_ENTRY_MAX", 2)
     await served.ok("enq_batch", {"queue": "q", "messages": [{"value": n, "delay": n % 2} for n in range(9)]})
     await served.ok("deq", {"queue": "q"})
 

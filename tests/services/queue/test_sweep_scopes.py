@@ -23,7 +23,7 @@ from mufakat_server.services.queue.replicated.model.commands import (
 from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.replicated.model.settings import QueueSettings
 from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps import scanning
 from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
 from tests.services.queue.move_tools import put, ready
 
@@ -33,7 +33,7 @@ DELETE = Delete("q", force=True)
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 1)
 
 
 def start(queue, step):
@@ -120,7 +120,7 @@ def test_sweeps_of_a_recreated_queue_count_only_its_own_messages(queue):
 
 
 def test_delete_ends_with_its_last_leftover(queue, monkeypatch):
-    monkeypatch.setattr(steps, "SCANNED_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(scanning, "SCANNED_PER_ENTRY_MAX", 2)
     put(queue, "q", b"1", b"2", b"3")
     put(queue, "other", *[b"kept"] * 9)
     start(queue, DELETE)

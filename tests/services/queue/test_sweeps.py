@@ -10,7 +10,7 @@ from mufakat_server.services.queue.api import sweeps
 from mufakat_server.services.queue.local import sweeping
 from mufakat_server.services.queue.replicated.model.commands import Configure, Purge
 from mufakat_server.services.queue.replicated.model.messages import READY
-from mufakat_server.services.queue.replicated.sweeps import apply, state, steps
+from mufakat_server.services.queue.replicated.sweeps import apply, scanning, state
 from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
 from tests.services.queue.move_tools import put, ready
 from tests.services.queue.server import Queues
@@ -21,7 +21,7 @@ PURGE = StartSweep("purge", ("q", (READY,)))
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
-    monkeypatch.setattr(steps, "SWEEP_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(scanning, "SWEEP_PER_ENTRY_MAX", 2)
     monkeypatch.setattr(sweeping, "RETRY_PAUSE_S", 0)
 
 

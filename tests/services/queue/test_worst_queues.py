@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.services.queue.local import worst_queues
-from mufakat_server.services.queue.local.metrics import OTHER_QUEUES, QUEUE_LABELS_MAX, unlabelled
-from mufakat_server.services.queue.local.worst_queues import (
+from mufakat_server.services.queue.local.reporting import worst_queues
+from mufakat_server.services.queue.local.reporting.metrics import OTHER_QUEUES, QUEUE_LABELS_MAX, unlabelled
+from mufakat_server.services.queue.local.reporting.worst_queues import (
     DEAD_LETTER_NEW_MS,
     NOTABLE_MESSAGES,
     SLICE_SIZE,

@@ -13,7 +13,7 @@ from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from mufakat_server.services.queue.replicated.model.settings import SQS_LABEL
 from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.schedules.commands import Fire, Firing, Schedule
-from mufakat_server.services.queue.replicated.sweeps import steps
+from mufakat_server.services.queue.replicated.sweeps import scanning
 from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep, SweepStep, fields_of
 from tests.services.queue.driver import Driver
 from tests.services.queue.ledger import Ledger
@@ -58,7 +58,7 @@ class Workload:
             weights |= extra.get(feature, {})
         for queue in QUEUES:
             self._configure(queue)
-        with patch.object(steps, "SWEEP_PER_ENTRY_MAX", 1 if "sweeps" in self._features else STEPS):
+        with patch.object(scanning, "SWEEP_PER_ENTRY_MAX", 1 if "sweeps" in self._features else STEPS):
             for action in self._rng.choices([*weights], [*weights.values()], k=STEPS):
                 action()
         self._drain()
@@ -246,4 +246,5 @@ class Workload:
             if "dead_ttl_ms" not in ledger.given[queue]:
                 self._apply(commands.Purge(queue, (State.DEAD,)))
         ledger.expect(not ledger.present, "queues drain", ledger.present)
-        ledger.expect(not ledger.store.bytes and not ledger.store.consumers, "memory is freed", ledger.store.bytes)
+        left = ledger.store.bytes, ledger.store.reserved_bytes, len(ledger.store.consumers)
+        ledger.expect(not any(left), "memory is freed", left)

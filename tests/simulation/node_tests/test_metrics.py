@@ -18,7 +18,7 @@ from mufakat_server.services.protocols.http.openapi.operations import refusals_o
 from mufakat_server.services.protocols.redis.monitoring.command_metrics import CommandCounts
 from mufakat_server.services.protocols.redis.resp.errors import CODES
 from mufakat_server.services.protocols.redis.table import COMMANDS
-from mufakat_server.services.queue.local.metrics import QUEUE_LABELS_MAX
+from mufakat_server.services.queue.local.reporting.metrics import QUEUE_LABELS_MAX
 from mufakat_server.services.queue.replicated.model.commands import Enqueue
 from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.helpers import numbers_about

@@ -24,7 +24,7 @@ BUGS = (
     Bug(
         "closed_group_delivers_its_active_message",
         f"{_DELIVERY}.dispatcher:Dispatcher._next_of_queue",
-        "elif queue.scopes is None or message.details is None or not message.details.group:",
+        "elif queue.scopes is None:",
         "elif True:",
         group="queue",
         symptom="a message group delivers once more after a pause, a hold or a lower limit",
@@ -40,7 +40,7 @@ BUGS = (
     Bug(
         "rate_has_no_timer",
         f"{_DELIVERY}.dispatcher:Dispatcher.next_due_ms",
-        "self.next_opening_ms()",
+        "self.limiter.blocking.first()",
         "None",
         group="queue",
         symptom="a message that a rate has held back waits for an unrelated log entry",

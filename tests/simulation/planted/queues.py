@@ -33,7 +33,7 @@ BUGS = (
     ),
     Bug(
         "delivery_to_nobody_stays_out",
-        f"{_CONSUMING}:ask",
+        f"{_CONSUMING}:_dequeue",
         "call.undo = partial(local.undelivered.requeue, result)",
         "pass",
         group="queue",
@@ -41,7 +41,7 @@ BUGS = (
     ),
     Bug(
         "delivery_decided_for_nobody_stays_out",
-        f"{_CONSUMING}:ask",
+        f"{_CONSUMING}:_dequeue",
         "call.on_undelivered = local.undelivered.requeue",
         "pass",
         group="queue",

@@ -1,6 +1,6 @@
 """Finds limits that are nearly reached, and a cache that may evict more than copies."""
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 
 from msgspec import Struct
@@ -13,7 +13,7 @@ LIMIT_SHARE = 0.8
 #: The consequence of a full table, by `when_full` of its limit. Other tables evict in normal operation.
 WHEN_FULL = {"rejects": "At the limit, requests fail.", "forgets": "At the limit, data is removed early."}
 #: The limits for the messages of all queues together.
-TOTAL_QUEUE_LIMITS = ("disk_bytes_max", "memory_bytes_max", "bytes_max", "memory_room_bytes")
+TOTAL_QUEUE_LIMITS = ("disk_bytes_max", "memory_bytes_max", "bytes_max", "memory_room_bytes", "disk_room_bytes")
 #: The cache's limits for the keys that it never evicts, and the limits that they are a share of.
 PROTECTED_SHARES = {"pinned_lines_max": "lines_max", "pinned_bytes_max": "bytes_max"}
 
@@ -68,7 +68,7 @@ def nearly_reached(responses: Iterable[LimitsReport], queues: Sequence[QueueRow]
         for response in responses
         for group, limits in response.groups.items()
         for name, limit in {**limits, **response.fixed.get(group, {})}.items()
-        if limit.used is not None and limit.used >= LIMIT_SHARE * limit.value and not limit.follows
+        if limit.used is not None and limit.used >= LIMIT_SHARE * limit.value and not _is_implied(limit, limits)
     }
     for (group, name), limit in high.items():
         when_full = limit.when_full
@@ -81,6 +81,12 @@ def nearly_reached(responses: Iterable[LimitsReport], queues: Sequence[QueueRow]
             names = _largest(queues, name) if group == "queue" and name in TOTAL_QUEUE_LIMITS else ()
             what += "".join(f" The largest queue is `{each}`." for each in names)
             yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.", names)
+
+
+def _is_implied(limit: _Limit, others: Mapping[str, _Limit]) -> bool:
+    """Returns True if the limit has the value of another one, whose usage is at least as high."""
+    followed = others.get(limit.follows or "")
+    return followed is not None and (limit.used or 0) <= (followed.used or 0)
 
 
 def _largest(queues: Iterable[QueueRow], limit: str) -> tuple[str, ...]:

@@ -78,6 +78,8 @@ class DiskPlan(NamedTuple):
     append_bytes: int
     #: The log that each group may collect between two snapshots.
     log_bytes_max: int
+    #: The bytes by which a backlog may still grow, whose payloads are stored once. It can be negative.
+    backlog_bytes: int
 
     @property
     def spare_bytes(self) -> int:
@@ -110,4 +112,5 @@ def plan_disk(space: DiskSpace, groups: Collection[GroupFiles]) -> DiskPlan:
         growth_bytes=int(write_share * (free - margin + floor)) // COPIES,
         append_bytes=int(share * (free - coming - floor)) // COPIES,
         log_bytes_max=(int(share * (free - catch_up)) + logs - coming) // (LOG_INTERVALS * len(groups)),
+        backlog_bytes=int(write_share * (free - margin)),
     )

@@ -25,6 +25,9 @@ CHECK_SECONDS_MIN = 0.25
 #: One full group must not stop the others. So a room is at least `ROOM_BYTES_MIN`, and a room in memory is at least
 #: `capacity // GUARANTEED_DIVISOR`. A backlog stops that many bytes before the node is full.
 ROOM_BYTES_MIN, GUARANTEED_DIVISOR = 1 << 20, 16
+#: A part of a backlog stops while some space is still free, because it has used its share of the room. So a backlog
+#: gets its room earlier, by its size divided by this number.
+EARLY_DIVISOR = 4
 #: A full node returns its free memory to the system this often, if that is quick, and before it lowers its estimate.
 RELEASE_AGAIN_MS = 10_000
 
@@ -44,9 +47,9 @@ class SpaceGuard:
         self._memory = MemoryGauge(0)
         self._reclaimer = Reclaimer(self._nodes, context.environment.clock_ms)
         self._disks = {group: GroupDisk(node) for group, node in self._nodes.items()}
-        self._disk = DiskPlan(AMPLE, 0, 1.0, 0, 0, AMPLE, AMPLE, AMPLE)
-        #: The size of all data when the disk was measured.
-        self._planned_bytes = 0
+        self._disk = DiskPlan(AMPLE, 0, 1.0, 0, 0, AMPLE, AMPLE, AMPLE, AMPLE)
+        #: The size of all data when the disk was measured, and that of the backlogs with their large payloads.
+        self._planned_bytes = self._backlog_bytes = 0
         #: True if the estimates cannot wait for the next measurement of the disk.
         self._is_watching = False
         self._was_short = False
@@ -66,6 +69,7 @@ class SpaceGuard:
         files = {group: self._files(group, footprints.get(group)) for group in self._nodes}
         plan = self._disk = plan_disk(space, files.values())
         self._planned_bytes, context.space.disk_margin_bytes = self._live_bytes(footprints), plan.margin_bytes
+        self._backlog_bytes = sum([each.backlog_bytes or 0 for each in footprints.values()])
         for group, each in files.items():
             self._disks[group].update(plan, each, self._reports[group].decision, self._free_bytes)
         sizes = {group: _state_bytes(self._nodes[group], each) for group, each in footprints.items()}
@@ -79,7 +83,7 @@ class SpaceGuard:
                 "the disk is nearly full, so sends are rejected", free=plan.free_bytes, margin=plan.margin_bytes
             )
         self._was_short = is_short
-        left_bytes = plan.spare_bytes
+        left_bytes = plan.spare_bytes - self._backlog_bytes // (2 * EARLY_DIVISOR)
         if plan.append_bytes < UNLIMITED_BYTES:
             left_bytes = min(left_bytes, plan.append_bytes)
         return max(left_bytes / FILL_BYTES_PER_S, CHECK_SECONDS_MIN)
@@ -158,15 +162,19 @@ class SpaceGuard:
     def _rooms(self, footprints: dict[str, Footprint]) -> dict[str, Room]:
         """Estimates the data that fits into each group, and limits the logs."""
         live_bytes = self._live_bytes(footprints)
+        reserved_bytes = sum([each.reserved_bytes for each in footprints.values()])
         # A state that is being loaded takes memory, but cannot be counted yet. The last estimate stays in effect.
         if any([node.is_rebuilding() for node in self._nodes.values()]):
             self._is_watching = True
             return {}
         capacity, log_bytes_max = AMPLE, self._disk.log_bytes_max
         if self._memory.limit_bytes:
-            capacity = self._memory.capacity(self._resident_bytes(live_bytes), live_bytes)
+            capacity = self._memory.capacity(
+                self._resident_bytes(live_bytes), live_bytes + reserved_bytes, reserved_bytes
+            )
             log_bytes_max = min(log_bytes_max, self._memory.log_bytes_max(len(self._nodes)))
-        in_memory, on_disk = capacity - live_bytes, self._planned_bytes + self._disk.growth_bytes - live_bytes
+        in_memory = capacity - live_bytes - reserved_bytes
+        on_disk = self._planned_bytes + self._disk.growth_bytes - live_bytes
         share = capacity // GUARANTEED_DIVISOR
         self._is_watching = in_memory - share < CHECK_SECONDS * FILL_BYTES_PER_S or on_disk < FILL_BYTES_PER_S
         rooms = {}
@@ -174,17 +182,27 @@ class SpaceGuard:
             node, used = self._nodes[group], footprint.data_bytes
             node.limit_log(log_bytes_max)
             if group in self._backlogs:
-                rooms[group] = Room(_room(used, in_memory - share, share))
+                stored = footprint.disk_bytes
+                rooms[group] = Room(
+                    _room(used, in_memory - share, share, used // EARLY_DIVISOR),
+                    _room(
+                        stored, self._backlog_bytes + self._disk.backlog_bytes - stored, 0, stored // EARLY_DIVISOR
+                    ),
+                )
             else:
                 rooms[group] = Room(_room(used, in_memory, share), _room(used, on_disk))
             self._is_watching |= node.machine.limits.room is not None or self._disks[group].state.is_short
         return rooms
 
 
-def _room(used_bytes: int, growth_bytes: int, least_bytes: int = 0) -> int:
-    return AMPLE if growth_bytes >= FILL_BYTES_PER_S else max(used_bytes + growth_bytes, least_bytes, ROOM_BYTES_MIN)
+def _room(used_bytes: int, growth_bytes: int, least_bytes: int = 0, early_bytes: int = 0) -> int:
+    if growth_bytes >= FILL_BYTES_PER_S + early_bytes:
+        return AMPLE
+    return max(used_bytes + growth_bytes, least_bytes, ROOM_BYTES_MIN)
 
 
 def _state_bytes(node: HostedReplica, footprint: Footprint) -> int:
+    """Returns the size of a group's state, without the memory that it has only reserved."""
     keys = node.machine.idempotency
-    return footprint.data_bytes + footprint.other_bytes + keys.bytes + keys.archive.bytes
+    data_bytes = footprint.data_bytes - footprint.reserved_bytes
+    return data_bytes + footprint.other_bytes + keys.bytes + keys.archive.bytes

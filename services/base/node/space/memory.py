@@ -33,8 +33,9 @@ class MemoryGauge:
         #: The most data that is known to fit.
         self._fitted_bytes = 0
 
-    def capacity(self, resident_bytes: int, live_bytes: int) -> int:
-        """Takes a measurement of the process and of its data. Returns the bytes of data that fit."""
+    def capacity(self, resident_bytes: int, live_bytes: int, reserved_bytes: int = 0) -> int:
+        """Takes a measurement of the process and of its data. Returns the bytes of data that fit. `reserved_bytes` is
+        the part of `live_bytes` that the data can still allocate."""
         if self._unused_bytes:
             self._fitted_bytes = max(self._fitted_bytes, live_bytes)
             self.peak_bytes = max(self._danger_bytes, resident_bytes)
@@ -42,7 +43,7 @@ class MemoryGauge:
             # Small objects free little memory for large ones, so the data must shrink faster than the process grows.
             self._fitted_bytes = min(self._fitted_bytes, live_bytes) - 2 * (resident_bytes - self.peak_bytes)
             self.peak_bytes = resident_bytes
-        self._unused_bytes = max(0, self.full_bytes - resident_bytes)
+        self._unused_bytes = max(0, self.full_bytes - resident_bytes - reserved_bytes)
         expected = live_bytes + int(self._unused_bytes / USUAL_FACTOR) if self._unused_bytes else 0
         # A burst of requests can fill the memory of a node with little data. That must not close it for ever.
         certain = (self.full_bytes - PROCESS_BYTES) // WORST_FACTOR

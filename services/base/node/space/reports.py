@@ -121,8 +121,8 @@ class GroupReports:
         # The reserves for workers start at the room. So it never falls below the data that must stay, and it does not
         # rise when workers use them.
         memory = max(memory, min(old.memory_bytes, used - footprint.evictable_bytes))
-        disk = max(disk, min(old.disk_bytes, used))
-        is_new = _differs(memory, old.memory_bytes, used) or _differs(disk, old.disk_bytes, used)
+        disk = max(disk, min(old.disk_bytes, footprint.disk_bytes))
+        is_new = _differs(memory, old.memory_bytes, used) or _differs(disk, old.disk_bytes, footprint.disk_bytes)
         absent = [each for each in decision.absent if max(each.kept_bytes, own.disk.kept_bytes) >= KEPT_BYTES_MIN]
         is_new |= decision.short_node != limits.short_node or _steps(absent) != _steps(limits.absent)
         return (

@@ -30,14 +30,16 @@ async def report_dates(context: NodeContext, node: Replica[QueueMachine]) -> Non
         if not node.leads:
             await node.wait_until(lambda: node.leads)
         changed.clear()
-        first = (
-            store_of(node).dates.first() if node.leads and not context.host_state.wall_clock.is_disputed() else None
-        )
-        now_ms = context.host_state.wall_clock.now_ms()
+        wall_clock, due_ms = context.host_state.wall_clock, None
+        now_ms = wall_clock.now_ms()
+        if node.leads and not wall_clock.is_disputed():
+            # This makes the time exact, so that no entry comes too early.
+            store_of(node).dates.advance_horizon(now_ms)
+            due_ms = store_of(node).dates.next_due_ms()
         wait_s = aligned(POLL_S)
-        if first is not None and first[0] > now_ms:
-            wait_s = min(wait_s, (first[0] - now_ms) / 1000)
-        elif first is not None:
+        if due_ms is not None and due_ms > now_ms:
+            wait_s = min(wait_s, (due_ms - now_ms) / 1000)
+        elif due_ms is not None:
             with suppress(RaftError):
                 await propose(node, ReachDate(now_ms))
                 continue

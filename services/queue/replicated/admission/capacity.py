@@ -4,20 +4,20 @@ A check returns None, or an error result that says how to free space. It changes
 the space of their queue's other messages, so that a redrive has room for them. They have an allowance of their own
 (`dead_letters`).
 
-One stalled queue must not stop the others. So nearly empty queues may use a small reserve above each limit for all
-messages. The node adds the name of the largest queue to the error (`local.sending`), because only the node knows
-which names the client may see.
+One stalled queue must not stop the others. So a queue gets only a share of each limit for all messages (`shares`),
+and nearly empty queues may use a small reserve above it. The node adds the name of the largest queue to the error
+(`local.sending`), because only the node knows which names the client may see.
 """
 
 from collections.abc import Callable, Collection, Mapping
 from itertools import chain
 from math import inf
 
-from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import (
     DEAD_KEPT_SINCE,
     DISK_LIMIT_SINCE,
+    GROWTH_SINCE,
     HASHED_IDS_SINCE,
     MAKING_ROOM_SINCE,
 )
@@ -27,6 +27,7 @@ from ..indexes.dedup_windows import MESSAGE_ID_BYTES, DedupWindow
 from ..indexes.queue import Queue
 from ..model.limits import (
     EXCEPTION_BYTES_MAX,
+    GROWTH_BYTES,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
     LABEL_OVERHEAD_BYTES,
@@ -38,14 +39,17 @@ from ..model.limits import (
     RESERVE_BYTES_MIN,
     RESERVE_DIVISOR,
     ROOM_IDLE_MS,
+    SHARE_MULTIPLE,
 )
-from ..model.results import ErrorResult, Limit, quota
+from ..model.results import ErrorResult, Limit, SendResult, SpaceError, quota
 from ..model.settings import Labels, labels_bytes
 from ..storage.store import QueueStore
-from . import dead_letters, old
+from . import dead_letters, old, shares
+from .totals import MEMORY_LIMIT, binding_usage
 
 #: `{queue name: (added messages, added bytes without their overhead)}`. The numbers may be negative.
 Wanted = Mapping[str, tuple[int, int]]
+Refusal = ErrorResult | SpaceError
 
 #: The start of the error text if the messages of all queues are too large. That result has no code for its limit, and
 #: its log version has frozen it. So the text serves as the code, and must not change.
@@ -68,10 +72,10 @@ class Capacity:
             return old.dead_bytes_max(self._limits)
         return self._limit["dead_bytes_max"] if self._limits.is_set("dead_bytes_max") else inf
 
-    def check(self, wanted: Wanted, large_bytes: int) -> ErrorResult | None:
+    def check(self, wanted: Wanted, large_bytes: int) -> Refusal | None:
         """Checks the space for `wanted`. `large_bytes` is the part of its bytes that large payloads take."""
         store = self._store
-        error = self.check_queues(wanted)
+        error: Refusal | None = self.check_queues(wanted)
         if error is not None:
             return error
         for name, (count, _) in wanted.items():
@@ -88,15 +92,15 @@ class Capacity:
                 error = self._full_error(queue, limit)
         return error
 
-    def check_one(self, name: str, payload_bytes: int, details_bytes: int = 0) -> ErrorResult | None:
+    def check_one(self, name: str, payload_bytes: int, details_bytes: int = 0) -> Refusal | None:
         """Checks the space for one message."""
         size = payload_bytes + details_bytes
         large_bytes = payload_bytes if payload_bytes >= LARGE_PAYLOAD_BYTES else 0
         queue = self._store.queues.get(name)
         if queue is None:
             return self.check({name: (1, size)}, large_bytes)
-        if (queue.dead_bytes or queue.settings.dead_letter_queue) and (error := self._check_dead_letters(queue)):
-            return error
+        if (queue.dead_bytes or queue.settings.dead_letter_queue) and (excess := self._check_dead_letters(queue)):
+            return excess
         error = self._check_total({name: (1, size)}, 1, size, large_bytes)
         if error is None and (limit := queue.exceeded_limit(1, size, self._store.version)):
             error = self._full_error(queue, limit)
@@ -152,28 +156,37 @@ class Capacity:
             "(`exception_bytes_max`); remove some with `reset`"
         )
 
-    def _check_total(self, wanted: Wanted, count: int, size: int, large_bytes: int) -> ErrorResult | None:
+    def _check_total(self, wanted: Wanted, count: int, size: int, large_bytes: int) -> Refusal | None:
         """Checks the limits for all messages. `count` and `size` are the sums of `wanted`."""
         store, limit = self._store, self._limit
         growth = count * MESSAGE_OVERHEAD_BYTES + size
-        # Only the memory limit counts the buckets. The loop below makes that distinction.
-        total = store.bytes + growth + store.dispatcher.usage.bucket_bytes
-        if total <= limit["bytes_max"] and total <= limit["disk_bytes_max"] and total <= limit["memory_bytes_max"]:
-            return None
+        reserve = count * GROWTH_BYTES if store.version >= GROWTH_SINCE else 0
+        memory = store.memory_bytes + store.dispatcher.usage.bucket_bytes + growth + reserve
+        lowest = min(limit["bytes_max"], limit["disk_bytes_max"])
         if store.version < DISK_LIMIT_SINCE:
-            return self._total_error("bytes_max")
-        for name, used in total_usage(store).items():
-            added = growth - large_bytes if name == "memory_bytes_max" else growth
+            fits = store.bytes + growth <= min(lowest, limit[MEMORY_LIMIT])
+            return None if fits else self._total_error("bytes_max")
+        # Usually so much is free that no queue can have reached its share.
+        is_roomy = (store.bytes + growth) * (SHARE_MULTIPLE + 1) <= lowest * SHARE_MULTIPLE
+        if (
+            is_roomy
+            and memory * (SHARE_MULTIPLE + 1) <= limit[MEMORY_LIMIT] * SHARE_MULTIPLE
+            and not self._limits.room
+        ):
+            return None
+        for name, (added, _) in wanted.items():
+            # A job may always replace itself with one follow-up.
+            queue = store.queues.get(name)
+            if added > 0 and queue is not None and (share := shares.exceeded(store, queue)):
+                return SpaceError(
+                    ok=False, reason="quota", detail=shares.describe_excess(store, queue, share), share_of=share.limit
+                )
+        for name, used in binding_usage(store, store.version).items():
+            added = growth - large_bytes + reserve if name == MEMORY_LIMIT else growth
             # The reserve can put the usage above the limit. A command that adds nothing must still succeed then.
-            if added <= 0 or used + added <= limit[name] or self._is_redundant(name):
-                continue
-            if not self._fits_reserve(wanted, used, added, name):
+            if added > 0 and used + added > limit[name] and not self._fits_reserve(wanted, used, added, name):
                 return self._total_error(name)
         return None
-
-    def _is_redundant(self, name: str) -> bool:
-        """Returns True if the limit follows another one. The error must name that one, which the user can raise."""
-        return self._limits.followed(name, self._store.version) is not None
 
     def _fits_reserve(self, wanted: Wanted, used: int, added: int, limit_name: str) -> bool:
         """Returns True if the reserve above a limit has room, and all queues that grow are nearly empty."""
@@ -182,7 +195,7 @@ class Capacity:
         for name, (count, size) in wanted.items():
             queue = store.queues.get(name)
             if queue is not None and count * MESSAGE_OVERHEAD_BYTES + size > 0:
-                rate_bytes = queue.rate_bytes(store.version) if limit_name == "memory_bytes_max" else 0
+                rate_bytes = queue.rate_bytes(store.version) if limit_name == MEMORY_LIMIT else 0
                 if queue.bytes - queue.dead_bytes + rate_bytes > nearly_empty_bytes:
                     return False
                 own_bytes += queue.bytes + rate_bytes
@@ -196,7 +209,7 @@ class Capacity:
 
     def _total_error(self, name: str) -> ErrorResult:
         others = f"dead letters use {self._store.dead_bytes} bytes"
-        if name == "memory_bytes_max" and (bucket_bytes := self._store.dispatcher.usage.bucket_bytes):
+        if name == MEMORY_LIMIT and (bucket_bytes := self._store.dispatcher.usage.bucket_bytes):
             others += f", and the rates and holds of message groups {bucket_bytes}"
         return quota(
             f"{TOTAL_EXCEEDED} {self._limit[name]} bytes ({others}); consume or purge messages, or raise `{name}` "
@@ -250,31 +263,10 @@ class Capacity:
         return chosen if len(chosen) == needed else None
 
 
-def total_usage(store: QueueStore) -> dict[str, int]:
-    """Returns the usage of the limits for all messages, by name."""
-    in_memory = store.bytes - store.large_bytes + store.dispatcher.usage.bucket_bytes
-    return {"disk_bytes_max": store.bytes, "memory_bytes_max": in_memory, "bytes_max": store.bytes}
-
-
-def exceeded_total(result: CommandResult) -> str | None:
+def exceeded_total(result: SendResult) -> str | None:
     """Returns the name of the limit for all messages that has rejected a command, or None."""
     detail = result.get("detail", "")
-    return detail.split("`")[1] if detail.startswith(TOTAL_EXCEEDED) else None
-
-
-def largest_queue(store: QueueStore, limit: str) -> str | None:
-    """Returns the queue that uses most of a limit for all messages, or None. Visits all queues.
-
-    A queue does not count its memory, so the overhead of its messages and its rates stand for that.
-    """
-
-    def size(queue: Queue) -> int:
-        if limit.startswith("memory"):
-            return len(queue) * MESSAGE_OVERHEAD_BYTES + queue.rate_bytes(store.version)
-        return queue.bytes
-
-    queue = max(store.queues.values(), key=size, default=None)
-    return queue.name if queue is not None and size(queue) else None
+    return detail.split("`")[1] if detail.startswith(TOTAL_EXCEEDED) else result.get("share_of")
 
 
 def unset_max_bytes(limits: Limits, version: int) -> int:

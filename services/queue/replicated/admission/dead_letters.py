@@ -14,6 +14,7 @@ from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
 
 from ..indexes.queue import Queue
 from ..storage.store import QueueStore
+from .totals import MEMORY_LIMIT, binding_usage, forwarded_sizes
 
 
 class Usage(NamedTuple):
@@ -29,22 +30,21 @@ class Usage(NamedTuple):
 
 
 def sizes_of(store: QueueStore, queue: Queue) -> tuple[int, int]:
-    """Returns the bytes of the dead letters, including those in the `dead_letter_queue`, and the part on disk."""
-    size, large = store.bytes_by_source.get((queue.name, queue.settings.dead_letter_queue), (0, 0))
-    return queue.dead_bytes + size, queue.dead_large_bytes + large
+    """Returns the bytes and the memory of the dead letters, including those in the `dead_letter_queue`."""
+    size, memory = forwarded_sizes(store, queue)
+    return queue.dead_bytes + size, queue.dead_memory_bytes + memory
 
 
 def usages(store: QueueStore, queue: Queue, version: int) -> list[Usage]:
-    size, large = sizes_of(store, queue)
+    size, memory = sizes_of(store, queue)
     if not size or version < DEAD_KEPT_SINCE:
         return []
     limits, settings = store.limits, queue.settings
     found = [Usage("max_bytes", queue.dead_bytes, settings.max_bytes)] if settings.has_max_bytes else []
-    for name, used in (("disk_bytes_max", size), ("memory_bytes_max", size - large), ("bytes_max", size)):
-        if not limits.followed(name, version):
-            found.append(Usage(name, used, limits.in_force[name] // 2))
+    for name in binding_usage(store, version):
+        found.append(Usage(name, memory if name == MEMORY_LIMIT else size, limits.in_force[name] // 2))
     if limits.room is not None:
-        found.append(Usage(MEMORY_ROOM, size - large, limits.room.memory_bytes // 2))
+        found.append(Usage(MEMORY_ROOM, memory, limits.room.memory_bytes // 2))
     return found
 
 

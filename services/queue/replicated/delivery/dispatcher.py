@@ -6,7 +6,7 @@ The state machine calls `finish` after each command.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from msgspec import Struct
 
@@ -14,14 +14,16 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import (
     DEAD_MARK_SINCE,
     OWN_BUCKETS_SINCE,
+    TIMER_TURNS_SINCE,
     UNORDERED_GROUPS_SINCE,
 )
 
-from ..indexes.buckets import UNLIMITED, BucketTimers
+from ..indexes.buckets import UNLIMITED, Bucket
 from ..indexes.lanes import Lanes
 from ..indexes.message_table import MessageTable
 from ..indexes.queue import Queue
 from ..indexes.scopes import GroupException
+from ..indexes.timers import QueueTimers
 from ..model.events import READY_TOPIC
 from ..model.limits import SQS_IN_FLIGHT_DEFAULT
 from ..model.messages import IN_FLIGHT, READY, Found, Message
@@ -107,7 +109,11 @@ class Dispatcher:
                 # drops a limited number of messages per log entry.
                 store.expiry_budget -= DEAD_LETTER_COST if store.outlasts_ttl(message) else 0
                 batch.expire(queue, message_id, message)
-            elif queue.scopes is None or message.details is None or not message.details.group:
+            elif message.details is None or not message.details.group:
+                if queue.groups is not None:
+                    queue.lanes.end_plain_turn(message_id, message)
+                return found
+            elif queue.scopes is None:
                 return found
             else:
                 found = self.group_turns.use_turn(queue, message.details.group, message_id, message)
@@ -223,32 +229,37 @@ class Dispatcher:
 
     def next_due_ms(self) -> int | None:
         """Returns the time at which `advance` may allow another message. It is None unless `usage.has_limits`."""
-        return self.store.time_ms if self.group_turns.rechecks or self.limiter.pruning else self.next_opening_ms()
-
-    def next_opening_ms(self) -> int | None:
-        """Returns the time at which a rate or a hold stops holding a message back, or None."""
+        if self.group_turns.rechecks or self.limiter.pruning or self.limiter.blocking.line:
+            return self.store.time_ms
         first = self.limiter.blocking.first()
         return None if first is None else first.due_ms
+
+    def opening_queues(self, now_ms: int) -> Iterator[str]:
+        """Yields the queues in which a rate or a hold has ended, while a message still waits for its timer."""
+        return self.limiter.blocking.due_queues(Bucket(now_ms + 1, "", ""))
 
     def advance(self, context: ApplyContext, count_max: int) -> None:
         """Runs up to `count_max` timers of each kind, and then `finish`. Other deadlines must not delay the timers,
         or a rate would fall."""
-        if self.usage.bucket_bytes:
-            self._run_timers(context, self.limiter.blocking, count_max)
-            self._run_timers(context, self.limiter.ending, count_max)
+        takes_turns = context.version >= TIMER_TURNS_SINCE
+        if self.usage.bucket_bytes or self.limiter.blocking.line:
+            self._run_timers(context, self.limiter.blocking, count_max, takes_turns)
+            self._run_timers(context, self.limiter.ending, count_max, takes_turns=False)
         if rechecks := self.group_turns.rechecks:
-            self.group_turns.recheck(context, self.store.queues[min(rechecks)], count_max)
+            name = sorted(rechecks)[context.index % len(rechecks) if takes_turns else 0]
+            self.group_turns.recheck(context, self.store.queues[name], count_max)
         if pruning := self.limiter.pruning:
             context.spend(self.limiter.prune(self.store.queues[min(pruning)], count_max, self.store.time_ms))
         self.finish(context)
 
-    def _run_timers(self, context: ApplyContext, timers: BucketTimers, count_max: int) -> None:
-        store = self.store
+    def _run_timers(
+        self, context: ApplyContext, timers: QueueTimers[Bucket], count_max: int, takes_turns: bool
+    ) -> None:
+        store, bound = self.store, Bucket(self.store.time_ms + 1, "", "")
         for _ in range(count_max):
-            bucket = timers.first()
-            if bucket is None or bucket.due_ms > store.time_ms:
+            if (found := timers.next_due(bound, takes_turns=takes_turns)) is None:
                 return
-            queue = store.queues[bucket.queue]
+            bucket, queue = found[0], store.queues[found[1]]
             self.limiter.settle(queue, bucket, store.time_ms)
             if bucket.is_blocking:
                 self.check_again(queue, bucket.group)
@@ -278,7 +289,7 @@ class Dispatcher:
 
     def on_added(self, queue: Queue, ids: Sequence[int], messages: Sequence[Message]) -> None:
         """Like `on_changed`, but faster for a batch of new messages."""
-        lane, noted = None, self.changed_groups
+        noted, plain = self.changed_groups, dict[int, list[int]]()
         for message_id, message in zip(ids, messages, strict=True):
             if message.details is not None and (group := message.details.group):
                 (queue.groups or groups_of(queue)).enter(group, message_id, message)
@@ -286,10 +297,10 @@ class Dispatcher:
                     queue.held_up += 1
                     noted[queue, group] = None
             elif message.state == READY:
-                if lane is None or lane.priority != message.priority:
-                    lane = queue.lanes.of(message.priority)
-                lane.fresh.append(message_id)
-        if lane is not None:
+                plain.setdefault(message.priority, []).append(message_id)
+        for priority, of_priority in plain.items():
+            queue.lanes.of(priority).add_plain(of_priority)
+        if plain:
             self._announce(queue)
 
     def check_again(self, queue: Queue, group: str) -> None:

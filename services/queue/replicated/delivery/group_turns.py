@@ -11,13 +11,17 @@ one joins the end of its lane. So groups take turns regardless of their size.
 
 Before `UNORDERED_GROUPS_SINCE`, all groups are ordered.
 
+If a group without order gets a message with a higher priority, its active message is *parked*: it keeps its place in
+its lane, and becomes active again when its priority is the group's highest. Otherwise a few urgent messages could
+send the group to the end of that lane again and again.
+
 A change only notes its group. `activate` visits the noted groups after the command, in the order of their notes.
 """
 
 from itertools import islice
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, EQUAL_TURNS_SINCE
 
 from ..indexes.message_groups import POSITIONS, MessageGroup, MessageGroups
 from ..indexes.queue import Queue
@@ -31,6 +35,10 @@ def groups_of(queue: Queue) -> MessageGroups:
     if queue.groups is None:
         queue.groups = MessageGroups()
     return queue.groups
+
+
+def is_parked(queue: Queue, message_id: int, message: Message) -> bool:
+    return groups_of(queue).parked.get((message.group, message.priority)) == message.position(message_id)
 
 
 class GroupTurns:
@@ -90,9 +98,13 @@ class GroupTurns:
                     break
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
                 if not (may_expire and left and store.is_expired(queue, message)) or store.outlasts_ttl(message):
-                    groups.set_active(group, position, message.priority)
-                    self._offer(queue, message_id, message, is_returned=is_ordered and message.receipt > 0)
-                    if message.priority and not is_ordered:
+                    parked = groups.parked.get((name, message.priority)) if groups.parked else None
+                    if parked is not None and (parked == position or not is_ordered):
+                        groups.set_active(group, groups.parked.pop((name, message.priority)), message.priority)
+                    else:
+                        groups.set_active(group, position, message.priority)
+                        self._offer(queue, message_id, message, is_returned=is_ordered and message.receipt > 0)
+                    if (message.priority or parked) and not is_ordered:
                         self._review(queue, name, group)
                     activated[queue] = None
                     break
@@ -105,7 +117,7 @@ class GroupTurns:
         return activated
 
     def _review(self, queue: Queue, name: str, group: MessageGroup) -> None:
-        """Withdraws the active message if it keeps the group's next message in the wrong lane."""
+        """Withdraws or parks the active message if it keeps the group's next message in the wrong lane."""
         rank = group.first_rank()
         if rank is None or rank > group.active:
             return
@@ -116,27 +128,34 @@ class GroupTurns:
             if has_passed and group.active in groups.passed:
                 self.withdraw(queue, message_id, active)
         elif -(rank // POSITIONS) > active.priority:
-            self.withdraw(queue, message_id, active)
+            if self._store.version < EQUAL_TURNS_SINCE or (name, active.priority) in groups.parked:
+                self.withdraw(queue, message_id, active)
+            else:
+                groups.park(name, group, active.priority)
         elif has_passed:
             groups.passed.add(group.active)
 
     def _offer(self, queue: Queue, message_id: int, message: Message, *, is_returned: bool) -> None:
         goes_first = queue.drain is not None and queue.drain.goes_first(queue, message_id, message)
-        queue.lanes.add(message_id, message, is_returned=is_returned, goes_first=goes_first)
+        has_turn = self._store.version >= EQUAL_TURNS_SINCE
+        queue.lanes.add(message_id, message, is_returned=is_returned, has_turn=has_turn, goes_first=goes_first)
         queue.held_up -= 1
         if queue.settings.message_ttl_ms:
             self._store.changed_queues[queue] = None
 
     def withdraw(self, queue: Queue, message_id: int, active: Message) -> None:
-        """Makes an active message wait in its group again. The group loses its turn."""
+        """Makes an active or parked message wait in its group again. The group loses its turn."""
         self.on_changed(queue, active.group, message_id, active, active)
         if queue.settings.message_ttl_ms:
             self._store.changed_queues[queue] = None
 
     def use_turn(self, queue: Queue, name: str, message_id: int, active: Message) -> Found | None:
         """Returns the message that a group delivers when its active message is first in a queue with limits.
-        Returns None if the group has closed since it got the turn, for example by a lower limit."""
+        Returns None if the group has closed since it got the turn, for example by a lower limit. The same applies
+        to a parked message, because the group would have made it active if it could deliver it."""
         is_open = self._limiter.obstacle_of(queue, name, self._store.time_ms) is None
+        if queue.groups is not None and queue.groups.parked and is_parked(queue, message_id, active):
+            is_open = False
         rival = self.rival_of(queue, name) if is_open else None
         if is_open and rival is None:
             return message_id, active

@@ -24,9 +24,10 @@ from msgspec.structs import astuple, replace
 from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.base.replicated.versions import UNORDERED_GROUPS_SINCE
 
-from ..indexes.buckets import TOKEN, UNLIMITED, Bucket, BucketTimers, DeliveryLimit
+from ..indexes.buckets import TOKEN, UNLIMITED, Bucket, DeliveryLimit
 from ..indexes.queue import Queue
 from ..indexes.scopes import NO_EXCEPTION, GroupException, Scopes
+from ..indexes.timers import QueueTimers
 from ..model.limits import BUCKET_CHECK_MS, BUCKET_OVERHEAD_BYTES, EXCEPTION_OVERHEAD_BYTES
 from .stored import Stored
 
@@ -90,7 +91,7 @@ class Limiter:
     def __init__(self, store: Stored) -> None:
         self._store = store
         #: Each bucket is in one of these, according to `is_blocking`.
-        self.blocking, self.ending = BucketTimers(), BucketTimers()
+        self.blocking, self.ending = QueueTimers[Bucket](), QueueTimers[Bucket]()
         #: Queue -> `due_ms` and group of the next bucket that `prune` checks against a changed rate.
         self.pruning: dict[str, tuple[int, str]] = {}
         self.usage = LimiterUsage()
@@ -175,7 +176,9 @@ class Limiter:
 
     def prune(self, queue: Queue, count_max: int, now_ms: int) -> int:
         """Shortens up to `count_max` further buckets of a queue in `pruning`. Returns how many it has checked."""
-        buckets = [*islice(self.ending.starting_at(queue.name, *self.pruning.pop(queue.name)), count_max + 1)]
+        due_ms, group = self.pruning.pop(queue.name)
+        own = self.ending.by_queue.get(queue.name)
+        buckets = [] if own is None else [*islice(own.after(Bucket(due_ms, queue.name, group, -1)), count_max + 1)]
         if len(buckets) > count_max:
             following = buckets.pop()
             self.pruning[queue.name] = following.due_ms, following.group
@@ -213,17 +216,17 @@ class Limiter:
         if before is _FULL:
             self._count_bucket(queue, scopes, bucket.group, 1)
         else:
-            (self.blocking if before.is_blocking else self.ending).remove(before)
+            (self.blocking if before.is_blocking else self.ending).remove(queue.name, before)
         scopes.buckets[bucket.group] = bucket
         scopes.waiting_for_rate += bucket.is_waiting_for_rate - before.is_waiting_for_rate
-        (self.blocking if bucket.is_blocking else self.ending).add(bucket)
+        (self.blocking if bucket.is_blocking else self.ending).add(queue.name, (bucket,))
         if bucket.held_until_ms != before.held_until_ms:
             _update_listed(scopes, bucket.group)
 
     def _remove(self, queue: Queue, group: str) -> None:
         if queue.scopes is not None and group in queue.scopes.buckets:
             before = queue.scopes.buckets.pop(group)
-            (self.blocking if before.is_blocking else self.ending).remove(before)
+            (self.blocking if before.is_blocking else self.ending).remove(queue.name, before)
             queue.scopes.waiting_for_rate -= before.is_waiting_for_rate
             self._count_bucket(queue, queue.scopes, group, -1)
             if before.held_until_ms:
@@ -245,7 +248,7 @@ class Limiter:
         They are `["exceptions", queue, [[group, fields...]...]]` and `["buckets", queue, [[fields...]...]]`.
         """
         name, exceptions = queue.name, scopes.exceptions.copy()
-        buckets = [*self.blocking.of(name), *self.ending.of(name)]
+        buckets = [*self.blocking.by_queue.get(name, ()), *self.ending.by_queue.get(name, ())]
         rows = ([group, *astuple(exceptions[group])] for group in [*scopes.listed] if group in exceptions)
         return chain(
             _in_records("exceptions", name, rows),

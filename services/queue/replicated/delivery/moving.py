@@ -7,10 +7,11 @@ from mufakat_server.raft.state_machine import ApplyContext
 from ..indexes.queue import Queue
 from ..model.messages import READY, Found, Message
 from .dispatcher import Dispatcher
+from .group_turns import is_parked
 
 
 def heads(dispatcher: Dispatcher, queue: Queue) -> Iterator[Found]:
-    """Yields the next message to deliver of each priority, highest first, and then that of a closed group."""
+    """Yields the first messages of each priority, highest first, and then the next one of a closed group."""
     for message_id in queue.lanes.heads(dispatcher.store.messages, both=False):
         yield message_id, dispatcher.store.messages[message_id]
     if head := _head_of_closed_group(dispatcher, queue):
@@ -18,13 +19,18 @@ def heads(dispatcher: Dispatcher, queue: Queue) -> Iterator[Found]:
 
 
 def maybe_withdraw(dispatcher: Dispatcher, queue: Queue, message_id: int, head: Message) -> bool:
-    """Returns True if another message of its group must go before one of the `heads`, which then stops being one."""
+    """Returns True if another message of its group may have to go before one of the `heads`. It is no head then."""
     turns = dispatcher.group_turns
     group = None if queue.scopes is None or queue.groups is None else queue.groups.ready_of(head.group)
-    if group is None or group.active != head.position(message_id) or turns.rival_of(queue, head.group) is None:
+    if group is None:
         return False
-    turns.withdraw(queue, message_id, head)
-    return True
+    if is_parked(queue, message_id, head):
+        must_wait = first_of_group(dispatcher, queue, head.group) != (message_id, head)
+    else:
+        must_wait = group.active == head.position(message_id) and turns.rival_of(queue, head.group) is not None
+    if must_wait:
+        turns.withdraw(queue, message_id, head)
+    return must_wait
 
 
 def first_of_group(dispatcher: Dispatcher, queue: Queue, name: str) -> Found | None:

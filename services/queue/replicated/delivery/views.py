@@ -4,12 +4,15 @@ A group name of "" means the queue itself. Do not change the queue while iterati
 """
 
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, islice
+from operator import itemgetter
 from typing import Literal, NamedTuple
 
+from ..indexes.lanes import Lane
 from ..indexes.queue import Queue
 from ..indexes.scopes import NO_EXCEPTION, GroupException
 from .dispatcher import Dispatcher
+from .group_turns import is_parked
 from .limiter import QUEUE, Obstacle, bucket_of, exception_bytes, exception_of, limit_of
 
 __all__ = ["NO_EXCEPTION", "QUEUE", "GroupException", "exception_bytes", "exception_of"]
@@ -36,43 +39,64 @@ HELD_UP = -1
 # The order
 
 
+#: The parts of a lane's listing, in their order. The *round* has the groups and the first plain message.
+RETURNED, ROUND, PLAIN = 1, 2, 0
+
+
 class Place(NamedTuple):
     """The place of a ready message in the listing of its queue."""
 
     msg_id: int
     priority: int = 0
-    #: True if the message was requeued, and so goes ahead of those that wait for their turn.
-    requeued: bool = False
+    part: int = PLAIN
     #: For a held-up message, its sort key among the queue's held-up messages. Otherwise 0.
     position: int = 0
 
 
-def places(queue: Queue, after: tuple[int, int, bool, int] | None) -> Iterator[Place]:
+def places(dispatcher: Dispatcher, queue: Queue, after: Place | None) -> Iterator[Place]:
     """Yields the offered messages after a `Place` in delivery order, and then the held-up ones. Some of the ids may
     belong to removed messages."""
-    after_id, priority, was_requeued, _ = after or Place(0)
     for lane in queue.lanes.by_priority:
-        returned, fresh = iter(lane.returned), iter(lane.fresh.copy())
-        if after is not None and lane.priority >= priority:
-            if lane.priority > priority:
-                continue
-            returned = lane.returned.after(after_id) if was_requeued else iter(())
-            fresh = fresh if was_requeued else lane.fresh.copy().after(after_id)
-        for message_id in returned:
-            yield Place(message_id, lane.priority, True)
-        for message_id in fresh:
-            yield Place(message_id, lane.priority)
-    if queue.groups is not None:
-        for position in queue.groups.waiting.after(after_id if priority == HELD_UP else 0):
-            yield Place(queue.groups.id_at(position), HELD_UP, position=position)
+        if after is None or lane.priority < after.priority:
+            yield from _places_in(dispatcher, lane, 0, RETURNED)
+        elif lane.priority == after.priority:
+            yield from _places_in(dispatcher, lane, after.msg_id, after.part)
+    for position, message_id in _held_up(
+        dispatcher, queue, after.msg_id if after and after.priority == HELD_UP else 0
+    ):
+        yield Place(message_id, HELD_UP, position=position)
 
 
-def upcoming(queue: Queue) -> Iterator[int]:
-    """Yields the ids of all `places`, at a lower cost."""
+def _held_up(dispatcher: Dispatcher, queue: Queue, after: int) -> Iterator[tuple[int, int]]:
+    """Yields the position and id of each held-up message after a position."""
+    if (groups := queue.groups) is not None:
+        for position in groups.waiting.after(after):
+            message_id = groups.id_at(position)
+            if not (groups.parked and is_parked(queue, message_id, dispatcher.store.messages[message_id])):
+                yield position, message_id
+
+
+def _places_in(dispatcher: Dispatcher, lane: Lane, after_id: int, part: int) -> Iterator[Place]:
+    first = lane.fresh.head(dispatcher.store.messages.__contains__) if lane.turn_count else None
+    fresh, turns = lane.fresh.copy(), lane.turns.copy()
+    if part == PLAIN:
+        return (Place(each, lane.priority) for each in fresh.without_first(fresh.count_through(after_id)))
+    returned = lane.returned.after(after_id) if part == RETURNED else ()
+    passed = turns.count_through(after_id) if part == ROUND else 0
+    in_round = turns.without_first(passed)
+    if part == ROUND and after_id == first:
+        in_round = turns.without_first(lane.turns_ahead)
+    elif first is not None and passed <= lane.turns_ahead:
+        in_round = chain(islice(in_round, lane.turns_ahead - passed), (first,), in_round)
+    parts = (RETURNED, returned), (ROUND, in_round), (PLAIN, fresh.without_first(first is not None))
+    return (Place(each, lane.priority, its_part) for its_part, ids in parts for each in ids)
+
+
+def upcoming(dispatcher: Dispatcher, queue: Queue) -> Iterator[int]:
+    """Yields the ids of all `places` in about their order, at a lower cost."""
     for lane in queue.lanes.by_priority:
-        yield from chain(lane.returned, lane.fresh)
-    if queue.groups is not None:
-        yield from map(queue.groups.id_at, queue.groups.waiting.after(0))
+        yield from chain(lane.returned, lane.turns, lane.fresh)
+    yield from map(itemgetter(1), _held_up(dispatcher, queue, 0))
 
 
 def oldest_ids(dispatcher: Dispatcher, queue: Queue, *, with_held_up: bool) -> list[int]:

@@ -1,14 +1,11 @@
-"""The arithmetic of delivery limits: token buckets, and the order of their timers. `limiter` applies them.
+"""The arithmetic of delivery limits: token buckets. `limiter` applies them.
 
 A bucket counts in integers, so that no rounding error can add up to an extra delivery.
 """
 
-from collections.abc import Iterable
 from typing import NamedTuple
 
 from msgspec import Struct
-
-from mufakat_server.common.structures.sorted_set import SortedSet
 
 #: One delivery, in the units of `Bucket.used`.
 TOKEN = 10**12
@@ -80,52 +77,3 @@ class Bucket(Struct, frozen=True, order=True, gc=False):
         excess = min(self.used, limit.capacity) - used_max if limit.per_second else 0
         # The negations round the division up.
         return self.used_ms - (-excess // limit.refill) if excess > 0 else 0
-
-
-class BucketTimers:
-    """Sorts buckets by `due_ms`. Each queue has a set of its own, so that a delete need not visit its buckets."""
-
-    def __init__(self) -> None:
-        self.by_queue: dict[str, SortedSet[Bucket]] = {}
-        #: The first bucket of each queue.
-        self._firsts: SortedSet[Bucket] = SortedSet()
-
-    def first(self) -> Bucket | None:
-        return self._firsts.first()
-
-    def of(self, queue: str) -> Iterable[Bucket]:
-        return self.by_queue.get(queue, ())
-
-    def starting_at(self, queue: str, due_ms: int, group: str) -> Iterable[Bucket]:
-        own = self.by_queue.get(queue)
-        return () if own is None else own.after(Bucket(due_ms, queue, group, used=-1))
-
-    def add(self, bucket: Bucket) -> None:
-        if bucket.queue not in self.by_queue:
-            self.by_queue[bucket.queue] = SortedSet()
-        own = self.by_queue[bucket.queue]
-        first = own.first()
-        own.add(bucket)
-        if first is None or bucket < first:
-            self._replace_first(first, bucket)
-
-    def remove(self, bucket: Bucket) -> None:
-        own = self.by_queue[bucket.queue]
-        was_first = own.first() is bucket
-        own.remove(bucket)
-        if was_first:
-            self._replace_first(bucket, own.first())
-        if not own:
-            del self.by_queue[bucket.queue]
-
-    def take_parts(self, queue: str) -> list[list[Bucket]]:
-        """Removes the buckets of a queue. Returns them in small parts, for the caller to free gradually."""
-        own = self.by_queue.pop(queue, SortedSet())
-        self._replace_first(own.first(), None)
-        return own.take_parts()
-
-    def _replace_first(self, old: Bucket | None, new: Bucket | None) -> None:
-        if old is not None:
-            self._firsts.remove(old)
-        if new is not None:
-            self._firsts.add(new)

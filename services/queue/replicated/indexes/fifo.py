@@ -36,8 +36,8 @@ class FrozenFifo:
             end = self._tail if number == last else len(chunk)
             yield from chunk[begin:end]
 
-    def after(self, message_id: int) -> Iterator[int]:
-        """Iterates over the ids after `message_id`. If that id was already popped, iterates over all ids."""
+    def count_through(self, message_id: int) -> int:
+        """Returns the number of ids up to and including `message_id`, or 0 if that id was already popped."""
         chunks = self._chunks
         # Ids are mostly ascending, so first search the chunks whose range of ids includes this id.
         likely = sorted(range(len(chunks)), key=lambda each: not _spans(chunks[each], message_id))
@@ -47,8 +47,16 @@ class FrozenFifo:
                 index = chunks[number].index(message_id, 0 if number else self._head)
             except ValueError:
                 continue
-            return iter(FrozenFifo(chunks[number:], index + 1, self._tail))
-        return iter(self)
+            return sum(map(len, chunks[:number])) - self._head + index + 1
+        return 0
+
+    def without_first(self, count: int) -> Iterator[int]:
+        index = self._head + count
+        for number, chunk in enumerate(self._chunks):
+            if index < len(chunk):
+                return iter(FrozenFifo(self._chunks[number:], index, self._tail))
+            index -= len(chunk)
+        return iter(())
 
 
 def _spans(chunk: list[int], message_id: int) -> bool:
@@ -86,6 +94,12 @@ class Fifo:
         """Yields the ids in order, without the cost of a copy. Do not change the FIFO while iterating."""
         for number, chunk in enumerate(self._chunks):
             yield from map(chunk.ids.__getitem__, range(0 if number else self._head, len(chunk.ids)))
+
+    def __contains__(self, message_id: int) -> bool:
+        if self._out_of_order.get(message_id) is not None:
+            return True
+        chunk = self._chunk_of(message_id)
+        return message_id in chunk.ids[self._head if chunk is self._chunks[0] else 0 :]
 
     def append(self, message_id: int) -> None:
         chunk = self._chunks[-1]

@@ -9,7 +9,7 @@ a delay does not block later messages, unless its flag `keeps_position` is set.
 A group sorts its messages by *rank*: by priority, and then by position. That index also yields the order by position
 alone, so a changed concurrency converts no message.
 
-Except for `passed`, this state is not in snapshots. A restore rebuilds it from the messages.
+Except for `passed` and `parked`, this state is not in snapshots. A restore rebuilds it from the messages.
 """
 
 from bisect import bisect_left, bisect_right
@@ -79,7 +79,9 @@ class MessageGroup(Struct, gc=False):
 class MessageGroups:
     """The message groups of one queue. `enter` and `leave` follow each state change of their messages."""
 
-    __slots__ = ("_delayed", "_ids", "_in_progress", "_ready", "_retrying", "_unsorted", "_waiting", "passed")
+    __slots__ = (
+        "_delayed", "_ids", "_in_progress", "_ready", "_retrying", "_unsorted", "_waiting", "parked", "passed",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         #: Number of messages in progress by message group. Counts of 0 are not stored.
@@ -97,6 +99,9 @@ class MessageGroups:
         self._unsorted: set[int] = set()
         #: Positions of the active messages that were ahead of an earlier message while their group had no order.
         self.passed: set[int] = set()
+        #: Message group and priority -> the position of a message that has stayed in its lane when a higher priority
+        #: became active. It counts as waiting, but not as held up.
+        self.parked: dict[tuple[str, int], int] = {}
 
     @property
     def waiting(self) -> SortedSet[int]:
@@ -127,7 +132,7 @@ class MessageGroups:
             self._delayed[group] = (self._delayed.get(group) or 0) + 1
 
     def note_waiting(self, ids: Sequence[int]) -> None:
-        """Registers waiting messages from a snapshot. `enter_all` later adds them to their message groups."""
+        """Registers waiting messages that are not in their message groups yet. See `enter_all`."""
         self._unsorted.update(ids)
         if len(self._unsorted) > UNSORTED_MAX:
             self._sort()
@@ -142,7 +147,7 @@ class MessageGroups:
             self._wait(group, rank)
 
     def leave(self, group: str, message_id: int, message: Message) -> bool:
-        """Unregisters a message from its old state. Returns True if the message was ready but not active."""
+        """Unregisters a message from its old state. Returns True if it was ready, but not in a lane."""
         assert message.details is not None, "the message has a message group"
         if _is_in_progress(message):
             count = self._in_progress.pop(group) - 1
@@ -161,15 +166,17 @@ class MessageGroups:
             del self._ids[position]
         ready = self._ready.get(group)
         assert ready is not None, group
-        is_active = ready.active == position
-        if is_active:
-            ready.active = 0
+        if ready.active == position:
+            ready.active, is_ready = 0, False
             self.passed.discard(position)
         else:
             self._stop_waiting(ready, position, message.priority, is_ready=is_ready)
+            if self.parked and self.parked.get((group, message.priority)) == position:
+                del self.parked[group, message.priority]
+                is_ready = False
         if not ready.active and not ready.waiting:
             del self._ready[group]
-        return is_ready and not is_active
+        return is_ready
 
     def ready_of(self, group: str) -> MessageGroup | None:
         """Returns the waiting and active messages of a message group, or None if it has none."""
@@ -202,6 +209,14 @@ class MessageGroups:
     def set_active(self, ready: MessageGroup, position: int, priority: int) -> None:
         self._stop_waiting(ready, position, priority)
         ready.active = position
+
+    def park(self, group: str, ready: MessageGroup, priority: int) -> None:
+        """Makes the active message wait again, although it stays in its lane."""
+        position = self.parked[group, priority] = ready.active
+        self.passed.discard(position)
+        self.note_waiting((position,))
+        self._wait(group, position - priority * POSITIONS)
+        ready.active = 0
 
     def take_parts(self) -> list[object]:
         """Returns the data in small parts, for the caller to free gradually. Do not use this object afterwards."""

@@ -70,9 +70,9 @@ class Drain(Protocol):
 
 class Queue:
     __slots__ = (
-        "by_group", "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_large_bytes", "dedup", "delayed",
-        "drain", "due_ms", "empty_since_ms", "groups", "held_up", "in_flight", "lanes", "name", "ready", "running",
-        "scopes", "settings", "snoozes", "turn", "watchers",
+        "by_group", "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_memory_bytes", "dedup", "delayed",
+        "drain", "due_ms", "empty_since_ms", "groups", "held_up", "in_flight", "lanes", "memory_bytes", "name",
+        "ready", "running", "scopes", "settings", "snoozes", "turn", "watchers",
     )  # fmt: skip
 
     def __init__(
@@ -104,11 +104,13 @@ class Queue:
         #: The size of all messages, including overhead, and the size of the dead letters among them.
         self.bytes = 0
         self.dead_bytes = 0
-        #: The part of `dead_bytes` that large payloads take.
-        self.dead_large_bytes = 0
+        #: The same two sizes as the memory limit counts them (`QueueStore.memory_of`). The store keeps all four.
+        self.memory_bytes = 0
+        self.dead_memory_bytes = 0
         #: The time of the next cleanup of this queue, such as removing expired messages. 0 means never.
         self.due_ms = 0
-        #: The time at which the queue became empty. Meaningless while it has messages.
+        #: The time at which the queue became empty, or a later time from `KeepQueues`. Meaningless while it has
+        #: messages.
         self.empty_since_ms = 0
         # The remaining fields are private to the package `delivery`.
         self.lanes = Lanes()
@@ -182,8 +184,6 @@ class Queue:
             self.delayed.add(message_id)
             self._index(message_id, message)
         else:
-            self.dead_bytes += message.counted_bytes
-            self.dead_large_bytes += message.large_bytes
             self.dead.add(message_id)
             self.dead_by_age.add(message.since_ms * _ID_RANGE + message_id)
             self._index(message_id, message)
@@ -230,7 +230,7 @@ class Queue:
         for each in (self.delayed, self.dead, self.dead_by_age, self.dedup, self.by_group, self.snoozes):
             parts += () if each is None else each.take_parts()
         self.in_flight, self.running = set(), {}
-        self.ready = self.bytes = self.dead_bytes = self.dead_large_bytes = 0
+        self.ready = self.bytes = self.dead_bytes = self.memory_bytes = self.dead_memory_bytes = 0
         return parts
 
     def leave(self, message_id: int, message: Message) -> None:
@@ -246,8 +246,6 @@ class Queue:
             self.delayed.discard(message_id)
             self._unindex(message_id, message)
         else:
-            self.dead_bytes -= message.counted_bytes
-            self.dead_large_bytes -= message.large_bytes
             self.dead.remove(message_id)
             self.dead_by_age.remove(message.since_ms * _ID_RANGE + message_id)
             self._unindex(message_id, message)

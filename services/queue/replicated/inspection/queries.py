@@ -12,7 +12,6 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from heapq import heapify, heappop
-from itertools import starmap
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -22,10 +21,11 @@ from mufakat_server.raft.payload_refs import PayloadRef
 
 from ..admission.dead_letters import fullest
 from ..delivery import group_views, views
-from ..delivery.views import HELD_UP, LimitName
+from ..delivery.views import HELD_UP, LimitName, Place
 from ..indexes.queue import Queue
+from ..model.details import NO_DETAILS, Failure
 from ..model.limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
-from ..model.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, NO_DETAILS, Failure, Message
+from ..model.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Message
 from ..model.settings import QueueSettings
 from ..storage import by_group
 from ..storage.store import QueueStore
@@ -38,7 +38,7 @@ UNCHECKED_MAX = 2_000
 #: The state names in the API, indexed by `State`.
 STATES: tuple[StateName, ...] = ("ready", "delayed", "in_flight", "dead")
 
-_CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
+_CURSOR = re.compile(r"(?:([0-9])\.([012])\.)?([1-9][0-9]{0,18})")
 
 
 def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_DEFAULT) -> QueueState:
@@ -203,30 +203,19 @@ def _settings(settings: QueueSettings, max_bytes: int, version: int) -> Settings
     )
 
 
-class Cursor(NamedTuple):
-    """The position of a message in a peek listing. For a message that is not ready, only the id matters."""
-
-    msg_id: int
-    priority: int = 0
-    #: True if the message was requeued. Requeued messages come before those that were never delivered.
-    requeued: bool = False
-    #: For a held-up message, its sort key among the queue's held-up messages. Otherwise 0.
-    position: int = 0
-
-    def as_text(self, state: StateName) -> str:
-        """Returns the cursor as text: `17`, or `5.1.17` for priority 5, requeued, id 17. `parse_cursor` parses it."""
-        if state != "ready" or self.priority == HELD_UP:
-            return str(self.position or self.msg_id)
-        return f"{self.priority}.{int(self.requeued)}.{self.msg_id}"
+def cursor_text(place: Place, state: StateName) -> str:
+    """Returns `17`, or `5.1.17` for priority 5, part 1, id 17. Only a ready message needs more than its id."""
+    if state != "ready" or place.priority == HELD_UP:
+        return str(place.position or place.msg_id)
+    return f"{place.priority}.{place.part}.{place.msg_id}"
 
 
-def parse_cursor(text: str, state: StateName) -> Cursor | None:
-    """Parses a cursor. Returns None if the text is not a valid cursor for this state."""
+def parse_cursor(text: str, state: StateName) -> Place | None:
+    """The inverse of `cursor_text`. Returns None if the text is not a valid cursor for this state."""
     found = _CURSOR.fullmatch(text)
     if found is None or (found[1] is not None and state != "ready"):
         return None
-    priority = HELD_UP if found[1] is None else int(found[1])
-    return Cursor(int(found[3]), priority, found[2] == "1")
+    return Place(int(found[3]), HELD_UP) if found[1] is None else Place(int(found[3]), int(found[1]), int(found[2]))
 
 
 def peek(
@@ -235,7 +224,7 @@ def peek(
     state: StateName,
     limit: int,
     now_ms: int,
-    after: Cursor | None = None,
+    after: Place | None = None,
     contains: str = "",
     *,
     wall_ms: int,
@@ -252,13 +241,13 @@ def peek(
     queue = store.queues.get(name)
     needles = _needles(contains)
     page = Page()
-    cursors: list[Cursor] = []
+    cursors: list[Place] = []
     last, size, unchecked = after, 0, 0
-    for scanned, cursor in enumerate(() if queue is None else _cursors(queue, state, after, group)):
+    for scanned, cursor in enumerate(() if queue is None else _cursors(store, queue, state, after, group)):
         is_full = len(page.messages) - unchecked >= limit or unchecked >= UNCHECKED_MAX
         if is_full or scanned >= SCANNED_MAX or size >= DELIVERY_BYTES_MAX:
             assert last is not None, "at least one message was scanned"
-            page.next = last.as_text(state)
+            page.next = cursor_text(last, state)
             break
         last = cursor
         message = store.messages.get(cursor.msg_id)
@@ -278,7 +267,7 @@ def peek(
             _add_to(page, store, cursor.msg_id, message, now_ms, wall_ms)
             cursors.append(cursor)
     if unchecked:
-        page.cursors = [each.as_text(state) for each in cursors]
+        page.cursors = [cursor_text(each, state) for each in cursors]
     return page
 
 
@@ -321,22 +310,22 @@ def _needles(text: str) -> set[bytes]:
     return {each.encode() for each in (text, in_string, escaped, in_capitals)}
 
 
-def _cursors(queue: Queue, state: StateName, after: Cursor | None, group: str) -> Iterator[Cursor]:
+def _cursors(store: QueueStore, queue: Queue, state: StateName, after: Place | None, group: str) -> Iterator[Place]:
     """Yields a cursor for each message in `state` that follows `after`. With `group`, it yields at least those of
     that message group. Do not change the queue while iterating."""
     after_id = after.msg_id if after else 0
     if state == "in_flight":
         if by_group.count(queue, group, IN_FLIGHT):
-            yield from map(Cursor, _above(after_id, queue.in_flight))
+            yield from map(Place, _above(after_id, queue.in_flight))
     elif state == "ready" and group:
         for position, message_id in group_views.in_line(queue, group, after_id):
-            yield Cursor(message_id, HELD_UP, position=position)
+            yield Place(message_id, HELD_UP, position=position)
     elif state == "ready":
-        yield from starmap(Cursor, views.places(queue, after))
+        yield from views.places(store.dispatcher, queue, after)
     elif group:
-        yield from map(Cursor, by_group.ids(queue, group, STATES.index(state), after_id))
+        yield from map(Place, by_group.ids(queue, group, STATES.index(state), after_id))
     else:
-        yield from map(Cursor, (queue.dead if state == "dead" else queue.delayed).after(after_id))
+        yield from map(Place, (queue.dead if state == "dead" else queue.delayed).after(after_id))
 
 
 def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:

@@ -11,12 +11,13 @@ from itertools import groupby
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import FIFO_SINCE, HASHED_IDS_SINCE, STARTED_KEPT_SINCE
 
-from ..admission.capacity import Capacity
+from ..admission.capacity import Capacity, Refusal
 from ..indexes.queue import Queue
 from ..model.commands import Enqueue
+from ..model.details import NO_DETAILS, Details, OnlyGroup
 from ..model.limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
-from ..model.messages import IN_FLIGHT, Details, Message, new_message
-from ..model.results import EnqueueBatchResult, ErrorResult
+from ..model.messages import IN_FLIGHT, Message, new_message
+from ..model.results import EnqueueBatchResult
 from ..storage.store import QueueStore
 
 #: Name suffix of a FIFO queue. From log version `FIFO_SINCE` on, a delayed message in such a queue blocks the later
@@ -32,12 +33,12 @@ class NewMessages:
         self._version = context.version
         self._details = [details_of(new, context.version) for new in messages]
         #: For each message, the bytes that its optional fields count towards the limits.
-        self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
+        self._details_bytes = [0 if each is None else each.sizes()[0] for each in self._details]
         #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `admit`.
         self._firsts: list[int | None] = [None] * len(messages)
         self._has_dedup_ids = any([new.dedup_id for new in messages])
 
-    def admit(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> ErrorResult | None:
+    def admit(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> Refusal | None:
         """Makes room for the queues of the messages, or returns an error result if the messages do not fit.
         `done_id` is the message that an `AckThen` removes."""
         wanted: dict[str, tuple[int, int]] = {}
@@ -140,11 +141,16 @@ class NewMessages:
 def details_of(new: Enqueue, version: int) -> Details | None:
     # A message stores its `dedup_id` only with `until_done`. Otherwise, the queue stores the id.
     group, dedup_id, headers = new.group, new.dedup_id if new.until_done else "", new.headers
-    if group and new.delay_ms and new.queue.endswith(FIFO) and version >= FIFO_SINCE:
-        return Details(group, dedup_id, headers=headers, keeps_position=True, until_started=new.until_started)
-    if group or dedup_id or headers:
-        return Details(group, dedup_id, headers=headers, until_started=new.until_started)
-    return None
+    keeps_position = group != "" and new.delay_ms > 0 and new.queue.endswith(FIFO) and version >= FIFO_SINCE
+    if dedup_id or headers or keeps_position or (group and new.until_started):
+        return NO_DETAILS.changed(
+            group=group,
+            dedup_id=dedup_id,
+            headers=headers,
+            keeps_position=keeps_position,
+            until_started=new.until_started,
+        )
+    return OnlyGroup(group) if group else None
 
 
 def first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:

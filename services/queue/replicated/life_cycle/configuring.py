@@ -1,4 +1,4 @@
-"""Applies the commands that change the settings of a queue, and the exception of a message group."""
+"""Applies the commands that change the settings of a queue, the exception of a message group, or its idle time."""
 
 from msgspec.structs import replace
 
@@ -8,7 +8,8 @@ from mufakat_server.services.base.replicated.versions import MAKING_ROOM_SINCE
 
 from ..admission.capacity import Capacity
 from ..delivery.views import NO_EXCEPTION, QUEUE, exception_of
-from ..model.commands import Configure, ConfigureGroup
+from ..model.commands import Configure, ConfigureGroup, KeepQueues
+from ..model.limits import AWAITED_MS
 from ..model.settings import merged
 from ..storage.preconditions import settings_version
 from ..storage.store import QueueStore
@@ -57,4 +58,13 @@ def configure_group(store: QueueStore, capacity: Capacity, command: ConfigureGro
     store.dispatcher.set_exception(queue, group, exception)
     if command.reset or command.paused is False:
         store.dispatcher.end_hold(queue, group)
+    return {"ok": True}
+
+
+def keep_queues(store: QueueStore, context: ApplyContext, command: KeepQueues) -> CommandResult:
+    for name in command.names:
+        if (queue := store.queues.get(name)) is not None:
+            queue.empty_since_ms = context.time_ms + AWAITED_MS
+            store.idle.update(queue)
+    context.spend(len(command.names))
     return {"ok": True}

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.versions import TIMER_TURNS_SINCE
 
 from ..model.commands import ChangeDelay, Enqueue, ReachDate
 from ..model.events import DATES_TOPIC
@@ -30,16 +31,17 @@ def with_dates(context: ApplyContext, messages: list[Enqueue]) -> list[Enqueue]:
 
 
 def reach_date(store: QueueStore, context: ApplyContext, command: ReachDate) -> CommandResult:
-    """Ends the delay of the messages that have reached their date, ordered by date and then by id."""
-    due = [*islice(takewhile(lambda each: each[0] <= command.wall_ms, store.dates), DUE_ALONE_MAX)]
-    for _, message_id in due:
-        message = store.messages.get(message_id)
-        assert message is not None, message_id
+    """Ends the delay of the messages that have reached their date, in each queue by date and then by id."""
+    takes_turns = context.version >= TIMER_TURNS_SINCE
+    for _ in range(DUE_ALONE_MAX):
+        if (message_id := store.dates.pop_due(command.wall_ms, takes_turns=takes_turns)) is None:
+            break
+        message = store.messages[message_id]
+        context.spend(1)
         if store.is_leftover(message_id, message):
             store.remove(None, message_id, message, "deleted")
         else:
             transitions.end_delay(store, context, store.queues[message.queue], message_id, message)
-    context.spend(len(due))
     context.events.append((DATES_TOPIC, None))
     return {"ok": True}
 

@@ -19,24 +19,22 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
+from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, GROWTH_SINCE
 
 from ..delivery.views import oldest_ids
 from ..indexes.queue import Queue
+from ..indexes.timers import AT_ONCE_MS
 from ..model.limits import FORGET_EVERY_MS, IDLE_MS, SQS_RETENTION_MS
 from ..model.messages import Message
 from ..storage.store import QueueStore
 from . import transitions
 
-#: A due time that is always in the past, so the cleanup runs immediately. (0 means never.)
-AT_ONCE_MS = 1
-
 
 def advance(store: QueueStore, context: ApplyContext, count_max: int) -> int:
     """Cleans up the queues that are due. Drops at most twice `count_max` items and returns their number."""
     dropped = 0
-    while dropped < count_max and (name := store.queue_calendar.pop_due(store.time_ms)) is not None:
-        queue = store.queues[name]
+    while dropped < count_max and (first := store.queue_calendar.first()) and first[0] <= store.time_ms:
+        queue = store.queues[first[1]]
         store.set_due(queue, 0)
         store.changed_queues[queue] = None
         left = count_max - dropped
@@ -94,6 +92,8 @@ def use_version(store: QueueStore, version: int) -> None:
     dead letters depend on it, and replicas with different due times could clean up their queues in another order."""
     before, store.version = store.version, version
     store.dispatcher.on_raised(before, version)
+    if before < GROWTH_SINCE <= version:
+        store.reserving_id = store.next_id
     if before < DEAD_KEPT_SINCE <= version and store.dead_bytes:
         store.changed_queues.update(dict.fromkeys(queue for queue in store.queues.values() if queue.dead_bytes))
         update_due_times(store)

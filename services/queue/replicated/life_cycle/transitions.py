@@ -16,22 +16,12 @@ from mufakat_server.services.base.replicated.versions import (
     UNANSWERED_SINCE,
 )
 
-from ..admission import dead_letters
+from ..admission import dead_letters, shares
 from ..delivery import views
 from ..indexes.queue import Queue
 from ..model.commands import Nack
-from ..model.messages import (
-    DEAD,
-    DELAYED,
-    ENDLESS_MS,
-    IN_FLIGHT,
-    NO_DETAILS,
-    READY,
-    SUSPECT_UNANSWERED,
-    Details,
-    Failure,
-    Message,
-)
+from ..model.details import NO_DETAILS, Failure, shared
+from ..model.messages import DEAD, DELAYED, ENDLESS_MS, IN_FLIGHT, READY, SUSPECT_UNANSWERED, Message
 from ..model.results import RequeuedState
 from ..storage.store import QueueStore
 
@@ -78,7 +68,7 @@ def requeue(
         back = _returned(message, READY, 0, unseen=unseen, is_interrupted=is_interrupted)
         if not store.outlasts_ttl(back):
             return _discard(store, queue, message_id, message)
-        failure = None if unseen else _failure(context, message, reason, is_late)
+        failure = None if unseen else _failure(store, queue, message, reason, is_late)
         _dead_letter_by_ttl(store, context, queue, message_id, message, deliveries, failure)
         return "dead"
     if is_late and message.is_last_attempt:
@@ -103,7 +93,7 @@ def requeue(
         if count != before:
             back = back.with_unanswered(count)
     if reason:
-        back = _with_failure(context, back, _failure(context, message, reason, is_late))
+        back = _with_failure(context, back, _failure(store, queue, message, reason, is_late))
     store.move(queue, message_id, message, back)
     return "delayed" if delay_ms else "ready"
 
@@ -129,7 +119,7 @@ def snooze(store: QueueStore, context: ApplyContext, queue: Queue, message: Mess
         rivals = views.rival_priorities(store.dispatcher, queue, message.group, of_queue=command.hold == "queue")
         back = replace(back, priority=min([message.priority, *rivals]))
     if command.reason:
-        back = _with_failure(context, back, _failure(context, message, command.reason, is_late=False))
+        back = _with_failure(context, back, _failure(store, queue, message, command.reason, is_late=False))
     store.move(queue, command.msg_id, message, back)
     return "delayed"
 
@@ -163,7 +153,9 @@ def dead_letter(
     dead = message.moved(DEAD, 0, message.receipt, message.deliveries)
     if reason or context.version >= FAILURES_SINCE:
         since_ms = context.time_ms if context.version >= AGES_SINCE else 0
-        dead = dead.with_details(failure=_failure(context, message, reason, is_late), since_ms=since_ms, snoozed_ms=0)
+        dead = dead.with_details(
+            failure=_failure(store, queue, message, reason, is_late), since_ms=since_ms, snoozed_ms=0
+        )
     _keep_dead(store, context, queue, message_id, message, dead)
 
 
@@ -185,8 +177,9 @@ def _dead_letter_by_ttl(
     failure: Failure | None,
 ) -> None:
     """`failure` has ended the message's delivery just now. Without it, the last recorded failure is reported."""
-    last = failure or (message.details or NO_DETAILS).failure or _failure(context, message, "", is_late=False)
+    last = failure or (message.details or NO_DETAILS).failure or _failure(store, queue, message, "", is_late=False)
     reason = f"{TTL_REASON}; its last failure: {last.text}" if last.text else TTL_REASON
+    reason = shared(shares.fit_reason(store, queue, message, reason))
     dead = message.moved(DEAD, 0, message.receipt, deliveries).with_details(
         failure=replace(last, at_ms=context.time_ms, reason=reason), since_ms=context.time_ms, snoozed_ms=0
     )
@@ -210,9 +203,7 @@ def _forward_dead_letter(
         return False
     before = dead.details or NO_DETAILS
     dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
-    details = Details(
-        before.group, dedup_id, before.failure, before.headers, queue.name, until_started=before.until_started
-    )
+    details = before.sent(dedup_id=dedup_id, failure=before.failure, source=queue.name)
     if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes, context.version):
         return False
     if to.dead_bytes and dead_letters.exceeded(store, to):
@@ -220,7 +211,7 @@ def _forward_dead_letter(
     # The moved message keeps its enqueue time, but gets the full TTL of the new queue.
     ttl_ms = to.settings.message_ttl_ms
     if context.version >= ARRIVAL_SINCE:
-        details, ttl_ms = replace(details, arrived_ms=context.time_ms), 0
+        details, ttl_ms = details.changed(arrived_ms=context.time_ms), 0
     elif ttl_ms:
         ttl_ms += context.time_ms - dead.enqueued_ms
     store.transfer(context, queue, message_id, message, to, details, ttl_ms, message.enqueued_ms)
@@ -261,8 +252,8 @@ def end_delay(store: QueueStore, context: ApplyContext, queue: Queue, message_id
     store.move(queue, message_id, message, ready)
 
 
-def _failure(context: ApplyContext, message: Message, reason: str, is_late: bool) -> Failure:
-    consumer = message.consumer
+def _failure(store: QueueStore, queue: Queue, message: Message, reason: str, is_late: bool) -> Failure:
+    consumer, reason = message.consumer, shared(shares.fit_reason(store, queue, message, reason))
     if consumer is None:
-        return Failure(context.time_ms, reason=reason, is_late=is_late)
-    return Failure(context.time_ms, consumer.name, consumer.node, reason, is_late)
+        return Failure(store.time_ms, reason=reason, is_late=is_late)
+    return Failure(store.time_ms, shared(consumer.name), shared(consumer.node), reason, is_late)

@@ -391,6 +391,15 @@ class ConfigureGroup(Command[CommandResult], frozen=True):
     if_version: str = ""
 
 
+class KeepQueues(Command[CommandResult], frozen=True):
+    """Records that consumers wait for these empty queues. They do not count as idle for `AWAITED_MS`."""
+
+    OP = "keep_queues"
+    DESCRIPTION = Description("queue.keep_awaited_queues", "names")
+    SINCE = 24
+    names: tuple[str, ...]
+
+
 class ChangeDelay(Command[SweepResult], frozen=True):
     """Changes the delay of a queue's messages from `old_ms` to `new_ms`, measured from when each was enqueued.
 

@@ -10,9 +10,16 @@ from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, DI
 
 # Limits of the Raft group
 
-#: Bytes that are added to each message's size when limits are checked. They stand for the memory of its bookkeeping.
-#: Measured: 174 for a ready message, 294 with a delay and a TTL.
+#: Bytes that are added to each message's size when limits are checked. They stand for the memory of a new message.
 MESSAGE_OVERHEAD_BYTES = 300
+#: The memory limit also reserves this much for what can happen to a message later, such as a delay or a failure.
+#: `tests/services/queue/test_memory.py` compares both numbers with the allocations.
+GROWTH_BYTES = 650
+#: That reserve includes a reason of this size. A reason that does not fit is shortened to it.
+SHORT_REASON_BYTES = 48
+#: A message has allocated at least this much of the reserve after its first change, and this much more after a
+#: failure.
+STAMP_BYTES_MIN, FAILURE_BYTES_MIN = 64, 96
 #: Bytes added to the length of a message group's name (measured: 190) and of a `dedup_id` (measured: 130).
 GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
@@ -33,14 +40,17 @@ RESERVE_DIVISOR, RESERVE_BYTES_MIN, RESERVE_BYTES_MAX = 16, 8 << 20, 64 << 20
 #: A queue is *nearly empty* while its messages, without dead letters, take at most `NEARLY_EMPTY_BYTES`, and at
 #: most the limit divided by `NEARLY_EMPTY_DIVISOR`. If its dead letters take more, it gets only half of the reserve.
 NEARLY_EMPTY_BYTES, NEARLY_EMPTY_DIVISOR = 1 << 20, 64
+#: A queue may grow only while it holds at most this multiple of the space that is free. So a lone queue gets eight
+#: ninths of a limit. The reasons of its failures may take about half of the rest.
+SHARE_MULTIPLE, REASON_MULTIPLE = 8, 16
 
 LIMITS = (
     Limit(
         "queues_max", 10_000, 1, 100_000,
         "Number of queues. An empty, unconfigured queue is deleted after a day without use, unless it is a "
         "`dead_letter_queue`. At this limit, a new queue replaces the one that has been empty longest, if that is "
-        "ten minutes or more. A setting, a label, a schedule or an open deduplication id prevents that, but a "
-        "waiting consumer does not.",
+        "ten minutes or more. A setting, a label, a schedule or an open deduplication id prevents that. So "
+        "does a waiting consumer that names the queue, for up to an hour after it has left.",
     ),
     Limit(
         "disk_bytes_max", 2 << 30, 1 << 20, 1 << 40,
@@ -50,8 +60,9 @@ LIMITS = (
     ),
     Limit(
         "memory_bytes_max", 1 << 30, 1 << 20, 1 << 40,
-        "The part of those bytes that stays in memory: all except the payloads of 512 bytes or more. Also 300 for "
-        "each message group with a hold, or with a recent delivery under a rate.",
+        "The part of those bytes that stays in memory: all except the payloads of 512 bytes or more. Also a reserve "
+        f"of {GROWTH_BYTES} for each message's delays and failures, and 300 for each message group with a hold, or "
+        "with a recent delivery under a rate.",
         since=DISK_LIMIT_SINCE, split_from="bytes_max",
     ),
     Limit(
@@ -180,6 +191,8 @@ IDLE_MS = 86_400_000
 FORGET_EVERY_MS = 3_600_000
 #: At `queues_max`, an idle queue makes room for a new one if it has been empty for this long.
 ROOM_IDLE_MS = 600_000
+#: A queue with a waiting consumer is not idle. One log entry records that for this long.
+AWAITED_MS = 3_600_000
 
 #: Maximum number of consumer names that are stored with in-flight messages (50 MB with 256-byte names).
 #: Further consumers still receive messages, but a peek does not show their names.
@@ -213,7 +226,7 @@ GARBAGE_PER_ENTRY = 8
 #: A dequeue of more messages than this does not share its log entry with other commands.
 SHARED_DELIVERIES_MAX = 100
 
-#: Number of messages that one entry of a purge or delete scans. The scan includes the messages of other queues.
+#: Number of messages that one entry of a purge or delete scans. A scan may include those of other queues.
 SCANNED_PER_ENTRY_MAX = 20_000
 #: Scanning this many messages counts as one unit of work. After enough units, the node lets other tasks run.
 SCANNED_PER_WORK = 8

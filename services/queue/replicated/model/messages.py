@@ -17,16 +17,9 @@ from typing import Any, Literal
 import msgspec
 
 from mufakat_server.raft.payload_refs import PayloadRef
-from mufakat_server.services.base.replicated.limits import text_bytes
 
-from .limits import (
-    CONSUMERS_MAX,
-    DEDUP_ID_OVERHEAD_BYTES,
-    DETAILS_OVERHEAD_BYTES,
-    GROUP_OVERHEAD_BYTES,
-    LARGE_PAYLOAD_BYTES,
-    MESSAGE_OVERHEAD_BYTES,
-)
+from .details import NO_DETAILS, Details
+from .limits import CONSUMERS_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 
 #: The `expires_ms` of a message that never expires, even if its queue has a `message_ttl`.
 ENDLESS_MS = 1 << 52
@@ -93,96 +86,14 @@ class Consumers:
             del self._known[consumer.name, consumer.node]
 
 
-class Failure(msgspec.Struct, frozen=True, gc=False):
-    """A delivery that ended without an ack. Snapshots store the fields in this order."""
-
-    #: Cluster time of the failure.
-    at_ms: int
-    #: The name of the consumer and the node that it called. Empty if unknown.
-    consumer: str = ""
-    node: str = ""
-    #: The reason that the consumer gave, if any.
-    reason: str = ""
-    #: True if the visibility timeout expired.
-    is_late: bool = False
-
-    @property
-    def text(self) -> str:
-        """The reason for users, or "" if none is known. Dead letters store it after `TTL_REASON`."""
-        return self.reason or ("it was not acknowledged in time" if self.is_late else "")
-
-
-class Details(msgspec.Struct, frozen=True, gc=False):
-    """Optional fields that most messages do not have. Snapshots store the fields in this order."""
-
-    #: The message group. Its messages are delivered one at a time.
-    group: str = ""
-    #: An id that blocks duplicates until this message is done. Ids that block for a fixed time are not stored here.
-    dedup_id: str = ""
-    #: The last failure. It is recorded only if it has a reason or the message becomes a dead letter.
-    failure: Failure | None = None
-    #: A JSON object, or empty if the message has no headers.
-    headers: bytes = b""
-    #: The queue in which the message became a dead letter.
-    source: str = ""
-    #: Wall clock time of the first delivery, or 0. Recorded only if the dequeue command carries that time.
-    first_ms: int = 0
-    #: The position in the message group; 0 means that the message id is the position. A requeued dead letter, or a
-    #: message moved from another queue, must come last. So its position is the next unused message id.
-    position: int = 0
-    #: If true, the message blocks later messages of its message group even during its initial delay.
-    keeps_position: bool = False
-    #: Number of consecutive deliveries that ended by a timeout or disconnect, up to `SUSPECT_UNANSWERED` (below).
-    unanswered: int = 0
-    #: The start of the queue's `message_ttl`: the end of the initial delay, a redrive, or the move to a dead-letter
-    #: queue. 0 means the enqueue time, and `ENDLESS_MS` that the initial delay has not ended.
-    arrived_ms: int = 0
-    #: The end of the latest delay. For a dead letter, the start of `dead_ttl`. 0 if not set.
-    since_ms: int = 0
-    #: The receipt of the delivery that its consumer marked as the last attempt, or 0.
-    last_attempt_receipt: int = 0
-    #: If not 0, sweeps compare this number instead of the id (see `storage.cutoffs`).
-    serial: int = 0
-    #: If true, the `dedup_id` is not reserved while the message is in flight.
-    until_started: bool = False
-    #: The value of `Message.is_dead_letter`, if `failure` no longer shows it.
-    is_dead_letter: bool | None = None
-    #: The time of the first snooze or hold since the last failed attempt, or 0.
-    snoozed_ms: int = 0
-    #: Orders the message's last change of its queue or state among all such changes (`storage.preconditions`).
-    stamp: int = 0
-    #: True if a message with its own TTL has started, but `deliveries` may not show it: after a drain or a move.
-    has_started: bool = False
-
-    @property
-    def reserved_id(self) -> str:
-        """The `dedup_id` that the message reserves in its queue. A dead letter from another queue reserves no id."""
-        return "" if self.source else self.dedup_id
-
-    @property
-    def counted_bytes(self) -> int:
-        """The bytes that these details add to the message's size, as counted for the byte limits."""
-        size = GROUP_OVERHEAD_BYTES + text_bytes(self.group) if self.group else 0
-        if self.headers or self.source or self.first_ms:
-            size += DETAILS_OVERHEAD_BYTES + len(self.headers) + text_bytes(self.source)
-        if self.dedup_id:
-            size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.dedup_id)
-        if self.failure is not None:
-            # Count only the texts. In a dead letter, `MESSAGE_OVERHEAD_BYTES` covers the `Failure` object itself:
-            # that constant includes memory for a timer, which a dead letter does not need.
-            size += text_bytes(self.failure.consumer) + text_bytes(self.failure.reason)
-        return size
-
-
-NO_DETAILS = Details()
 #: Shared by the delayed messages that have no other details, to save memory.
-NOT_ARRIVED = Details(arrived_ms=ENDLESS_MS)
+NOT_ARRIVED = NO_DETAILS.changed(arrived_ms=ENDLESS_MS)
 #: After this many deliveries in a row that end in a timeout or disconnect, a message is *suspect*: it may be
 #: crashing its consumers. A consumer processes a suspect message alone, without other messages. If this limit were
 #: 1, any crash of a consumer's host would make harmless messages suspect.
 SUSPECT_UNANSWERED = 2
 #: Shared `Details` objects, one per value of `unanswered`. They save memory if a message has no other details.
-_ONLY_UNANSWERED = (None, *(Details(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))
+_ONLY_UNANSWERED = (None, *(NO_DETAILS.changed(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):
@@ -246,7 +157,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def counted_bytes(self) -> int:
         """The size that counts towards the byte limits of the queue and of the Raft group."""
         size = MESSAGE_OVERHEAD_BYTES + len(self.payload)
-        return size if self.details is None else size + self.details.counted_bytes
+        return size if self.details is None else size + self.details.sizes()[0]
 
     @property
     def large_bytes(self) -> int:
@@ -321,7 +232,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         details = self.details or NO_DETAILS
         if details.first_ms and self.deliveries > 1:
             return self
-        return msgspec.structs.replace(self, details=msgspec.structs.replace(details, first_ms=wall_ms))
+        return msgspec.structs.replace(self, details=details.changed(first_ms=wall_ms))
 
     def with_unanswered(self, count: int) -> Message:
         if self.details is None or self.details in _ONLY_UNANSWERED:
@@ -329,7 +240,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         return self.with_details(unanswered=count)
 
     def with_details(self, **changes: Any) -> Message:
-        details = msgspec.structs.replace(self.details or NO_DETAILS, **changes)
+        details = (self.details or NO_DETAILS).changed(**changes)
         return msgspec.structs.replace(self, details=NOT_ARRIVED if details == NOT_ARRIVED else details)
 
     @property

@@ -1,6 +1,6 @@
 """Defines the *sets* of queues from which one dequeue can deliver: all queues with a prefix, or a list of queues."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -30,3 +30,12 @@ class QueueSet(NamedTuple):
 
 #: What a consumer receives from: the name of one queue, or a set.
 Source = str | QueueSet
+
+
+def members_among(source: Source, names: Iterable[str]) -> set[str]:
+    """Returns those of the names that belong to the source."""
+    if isinstance(source, str):
+        return {source}.intersection(names)
+    if isinstance(source.key, str):
+        return {name for name in names if name.startswith(source.key)}
+    return set(names).intersection(source.names)

@@ -28,11 +28,23 @@ class ErrorResult(TypedDict, closed=True):
     detail: NotRequired[str]
 
 
+class SpaceError(TypedDict, closed=True):
+    """An `ErrorResult` about the space for new messages."""
+
+    ok: Literal[False]
+    reason: str
+    detail: NotRequired[str]
+    #: The limit for all messages of which the queue has used its share.
+    share_of: NotRequired[str]
+
+
 class SendResult(CommandResult, total=False):
     """The result of any command that enqueues messages."""
 
     #: Set if a date is in the past. The node adds it (`local.dates`), so it is never stored.
     warning: str
+    #: See `SpaceError`.
+    share_of: str
 
 
 class EnqueueResult(SendResult, total=False):

@@ -45,7 +45,7 @@ def move(store: QueueStore, capacity: Capacity, moves: Moves, context: ApplyCont
     if command.to:
         error = capacity.check({command.to: (0, 0)}, 0)
         if error is not None:
-            return {**error}
+            return {**quota(error["detail"])}
         capacity.make_room((command.to,))
         store.queue(command.to)
     queue = store.queues.get(command.queue)

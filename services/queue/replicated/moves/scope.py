@@ -9,12 +9,13 @@ need a scan. So its number is an upper bound, and the move is also complete at t
 
 from typing import Any, NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 
 from ..indexes.queue import Queue
-from ..model.messages import NO_DETAILS, READY, Message
+from ..model.details import NO_DETAILS
+from ..model.messages import READY, Message
 
 
 class Walk(NamedTuple):
@@ -22,7 +23,8 @@ class Walk(NamedTuple):
 
     position: int = 0
     after_id: int = 0
-    #: The next message if its group has stopped the walk, and otherwise 0.
+    #: The first message that the walk has skipped, or 0 if something has changed since that may let it continue.
+    #: Before `SKIPPING_SINCE`, the message at which it waits.
     blocked_id: int = 0
 
 
@@ -47,10 +49,22 @@ class MoveScope(Struct):
     source: str = ""
     #: The last stamp at the start or at the mark. None ignores the stamps.
     last_stamp: int | None = None
+    #: The blocked message groups that the current walk has skipped.
+    skipped: SortedSet[str] = field(default_factory=SortedSet)
 
     def on_changed(self, queue: Queue, message_id: int, old: Message | None, new: Message | None) -> None:
-        self.ready -= old is not None and self.includes(message_id, old)
-        self.ready += new is not None and self.includes(message_id, new)
+        is_included = new is not None and self.includes(message_id, new)
+        self.ready += is_included - (old is not None and self.includes(message_id, old))
+        if old is None or old.state == READY or (new is not None and new.state == old.state):
+            return
+        if self.skipped and (is_included or old.group in self.skipped):
+            # The message has returned behind the walk, or may have stopped blocking its group.
+            self.walk = self.walk._replace(blocked_id=0)
+
+    @property
+    def has_walked(self) -> bool:
+        """True if the walk has skipped a group, and has reached its end."""
+        return self.walk.after_id >= self.before_id
 
     def goes_first(self, queue: Queue, message_id: int, message: Message) -> bool:
         # Otherwise a slow move would never finish the message's group, because newer messages would be ahead.

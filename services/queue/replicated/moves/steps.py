@@ -1,12 +1,13 @@
 """Runs the steps of a move. Messages are moved in delivery order, so message groups stay in order.
 
 A move takes the first message of each priority while that is in its scope. Otherwise a walk finds the rest (see
-`walking`). A move waits for a message group that is blocked by a message in flight.
+`walking`). If only blocked message groups are left, the move waits for them.
 """
 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import SKIPPING_SINCE
 
 from ..delivery import moving
 from ..indexes.queue import Queue
@@ -35,6 +36,9 @@ def run_step(
             break
         if head is None:
             if has_hidden(store, queue, scope):
+                if scope.has_walked and not walking.is_blocked(store, queue, scope):
+                    store.garbage += scope.skipped.take_parts()
+                    scope.walk = Walk()
                 stretch = walking.look_ahead(store, queue, scope, left, scanned_max)
                 move = _walk(store, context, queue, scope, move, stretch, left)
             break
@@ -116,13 +120,22 @@ def _walk(
         while visited := walking.included(store, queue, scope, message_id):
             if not count_max or move.state != "running":
                 return move
-            if (head := walking.next_in_order(store, queue, scope, visited)) is None:
-                scope.walk = scope.walk._replace(blocked_id=message_id)
-                return move
+            if (head := walking.next_to_move(store, queue, scope, visited)) is None:
+                if not scope.skipped:
+                    scope.walk = scope.walk._replace(blocked_id=message_id)
+                if context.version < SKIPPING_SINCE:
+                    return move
+                if visited[1].group not in scope.skipped:
+                    scope.skipped.add(visited[1].group)
+                break
             move, count_max = transfer(store, context, queue, move, head), count_max - 1
-        scope.walk = after
+        _advance(scope, after)
     # In a move that is not selective, a message can return from its consumer to a place that the walk has passed.
-    scope.walk = stretch.end or Walk()
-    if stretch.end is None and scope.is_selective:
+    _advance(scope, stretch.end or (Walk(scope.before_id, scope.before_id) if scope.skipped else Walk()))
+    if stretch.end is None and scope.is_selective and not scope.skipped:
         scope.ready = 0
     return move
+
+
+def _advance(scope: MoveScope, place: Walk) -> None:
+    scope.walk = place._replace(blocked_id=scope.walk.blocked_id) if scope.skipped else place

@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE
 
-from ..admission import dead_letters
+from ..admission import dead_letters, shares
 from ..delivery import moving
 from ..indexes.queue import Queue
 from ..life_cycle import transitions
-from ..model.messages import NO_DETAILS, Details, Found, Message
+from ..model.details import NO_DETAILS, Details
+from ..model.messages import Found, Message
 from ..storage.store import QueueStore
 from .state import FailureReason, MoveRecord
 
@@ -31,7 +32,7 @@ def transfer(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveR
     if not isinstance(to, Queue):
         return replace(move, state="failed", trouble=to)
     ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
-    details = replace(_kept(context, message, to), has_started=store.outlasts_ttl(message))
+    details = _kept(context, message, to).changed(has_started=store.outlasts_ttl(message))
     store.transfer(context, queue, message_id, message, to, details, ttl_ms, context.time_ms)
     return replace(move, moved=move.moved + 1)
 
@@ -46,7 +47,7 @@ def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureR
     if queue is None:
         return "queue_gone"
     # A dead letter that returns to its queue is redriven, which is the remedy for too many of them.
-    if details.source != name and dead_letters.exceeded(store, queue):
+    if details.source != name and (dead_letters.exceeded(store, queue) or shares.exceeded(store, queue)):
         return "queue_full"
     size = len(message.payload) + details.counted_bytes
     return "queue_full" if queue.exceeded_limit(1, size, store.version) else queue
@@ -57,6 +58,4 @@ def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
     details = message.details or NO_DETAILS
     source = "" if details.source == to.name else details.source
     dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""
-    return Details(
-        details.group, dedup_id, headers=details.headers, source=source, until_started=details.until_started
-    )
+    return details.sent(dedup_id=dedup_id, source=source)

@@ -12,8 +12,9 @@ from typing import Any
 
 from ..delivery.records import DeliveryRestorer
 from ..indexes.queue import Queue
+from ..model.details import DEFAULTS, Details, Failure, OnlyGroup, shape_of, shared
 from ..model.limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
-from ..model.messages import NOT_ARRIVED, READY, Details, Failure, Message
+from ..model.messages import NOT_ARRIVED, READY, Message
 from ..storage.cutoffs import NO_CUTOFF
 from ..storage.store import QueueStore
 
@@ -57,6 +58,7 @@ class Restorer:
         groups = self._groups.setdefault(queue.name, {})
         held_up: list[int] = []
         put, name, size, large, ready = self._store.messages.put, queue.name, 0, 0, 0
+        reserving_id, reserving = self._store.reserving_id, 0
         for row in rows:
             group = ""
             if len(row) > DETAILS:
@@ -71,7 +73,7 @@ class Restorer:
             if group:
                 known = groups.get((group, row[PRIORITY]))
                 if known is None:
-                    known = groups[group, row[PRIORITY]] = (Details(group), [])
+                    known = groups[group, row[PRIORITY]] = (OnlyGroup(group), [])
                 details = known[0]
                 known[1].append(message_id)
                 held_up.append(message_id)
@@ -80,6 +82,7 @@ class Restorer:
             if length >= LARGE_PAYLOAD_BYTES:
                 large += length
             ready += 1
+            reserving += message_id >= reserving_id
             put(
                 message_id,
                 Message(
@@ -87,8 +90,7 @@ class Restorer:
                 ),
             )
         queue.ready += ready
-        self._count(queue, size)
-        self._store.large_bytes += large
+        self._store.count_bytes(queue, size, large, reserving)
         if held_up:
             self.delivery.hold_up(queue, held_up)
         if len(groups) > GROUPS_MAX:
@@ -106,12 +108,8 @@ class Restorer:
         if len(row) > CONSUMER and row[CONSUMER] is not None:
             fields[CONSUMER - PAYLOAD] = self._store.consumers.named(*row[CONSUMER])
         if len(row) > DETAILS:
-            fields[DETAILS - PAYLOAD] = _details_of(*row[DETAILS])
+            fields[DETAILS - PAYLOAD] = _details_of(row[DETAILS])
         return Message(name, *fields)
-
-    def _count(self, queue: Queue, size: int) -> None:
-        queue.bytes += size
-        self._store.bytes += size
 
     def finish(self) -> None:
         """Restores the message groups and their active messages. Call this after the last record."""
@@ -124,10 +122,19 @@ class Restorer:
         groups = self._groups[queue.name]
         while groups:
             (group, priority), (details, ids) = groups.popitem()
-            self._count(queue, details.counted_bytes * len(ids))
+            self._store.count_bytes(queue, details.counted_bytes * len(ids), 0, 0)
             self.delivery.add_to_group(queue, group, priority, ids)
 
 
-def _details_of(group: str, dedup_id: str, failure: list[Any] | None = None, *later: Any) -> Details:
-    details = Details(group, dedup_id, None if failure is None else Failure(*failure), *later)
+def _details_of(row: list[Any]) -> Details:
+    fields = {name: value for (name, default), value in zip(DEFAULTS.items(), row, strict=False) if value != default}
+    if "failure" in fields:
+        at_ms, consumer, node, reason, is_late = fields["failure"]
+        fields["failure"] = Failure(at_ms, shared(consumer), shared(node), shared(reason), is_late)
+        if fields.get("since_ms") == at_ms:
+            # A running node has one object for both times too.
+            fields["since_ms"] = at_ms
+    if "source" in fields:
+        fields["source"] = shared(fields["source"])
+    details = shape_of(*fields)(**fields)
     return NOT_ARRIVED if details == NOT_ARRIVED else details

@@ -8,16 +8,19 @@ records are then produced lazily while the state machine keeps running.
 |---|---|
 | `["group", next_id, next_receipt, time_ms]` | first record; `true` is appended while idle queues await deletion |
 | `["version", log version]` | from `STORED_VERSION_SINCE` on; `last_stamp` is appended unless it is 0 |
+| `["reserving", id]` | `QueueStore.reserving_id`, from `GROWTH_SINCE` on |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue; its turn is appended unless it is 0 |
 | `["hashed", queue, offset, chunk]` | the hashed ids in the queue's deduplication window; see `CompactTable` |
 | `["dedup", queue, [[id, message id, start time]...]]` | the ids that are stored as text, oldest first |
 | `["running", queue, [id...], [time...]]` | the starts of the current deliveries, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
 | `["popped", [[id, fields of Message...]...]]` | see `PoppedPayloads` |
+| `["due", [queue...]]`, `["dated", [queue...]]` | the lines of the two calendars; see `QueueTimers` |
 | the order of messages, sets of queues, and limits | see `delivery.records` |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
 | `["scope", queue, fields of MoveScope...]` | see `MoveScope.rows`; after the messages |
+| `["skipped", queue, [group...]]` | `MoveScope.skipped`; after its scope |
 | `["sweep", ...]` | see `Sweeps.records`; before the messages if these may include leftovers |
 
 In a message, `consumer` is written as `[name, node]`, and `details` as a list of its fields. Add new fields only at
@@ -44,12 +47,13 @@ from ..delivery import records as delivery
 from ..features import Features
 from ..indexes.message_table import Encoded, MessageTable
 from ..indexes.queue import Queue, QueueCounters
+from ..model.details import DEFAULTS, NO_DETAILS, Details, all_fields
 from ..model.limits import FORGET_EVERY_MS, LARGE_PAYLOAD_BYTES
-from ..model.messages import NO_DETAILS, Details, Message
+from ..model.messages import Message
 from ..model.settings import QueueSettings
 from ..moves.apply import restore_scope
 from ..moves.scope import scope_of
-from ..storage.store import QueueStore
+from ..storage.store import NO_RESERVE, QueueStore
 from . import old
 from .restoring import PAYLOAD, Restorer
 
@@ -70,8 +74,8 @@ _PLAIN = msgspec.structs.astuple(QueueSettings())
 #: Number of counters, and of `Details` fields, that are always written.
 COUNTERS = QueueCounters.__struct_fields__.index("moved")
 _NO_COUNTERS = msgspec.structs.astuple(QueueCounters())
-DETAILS_ALWAYS = Details.__struct_fields__.index("failure")
-_NO_DETAILS = msgspec.structs.astuple(NO_DETAILS)
+DETAILS_ALWAYS = [*DEFAULTS].index("failure")
+_NO_DETAILS = all_fields(NO_DETAILS)
 
 
 def records_of(store: QueueStore, features: Features, version: int = 0) -> Iterator[Record]:
@@ -81,6 +85,8 @@ def records_of(store: QueueStore, features: Features, version: int = 0) -> Itera
         heads[0].append(True)
     if store.version >= STORED_VERSION_SINCE:
         heads.append(["version", store.version, *filter(None, [store.last_stamp])])
+    if store.reserving_id != NO_RESERVE:
+        heads.append(["reserving", store.reserving_id])
     of_delivery = delivery.DeliveryCopy(store.dispatcher)
     heads += of_delivery.heads
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
@@ -99,6 +105,7 @@ def records_of(store: QueueStore, features: Features, version: int = 0) -> Itera
             running.append((queue.name, [*queue.running], [*queue.running.values()]))
         if (scope := scope_of(queue)) is not None:
             scopes += (["scope", queue.name, *row] for row in scope.rows(IDS_PER_RECORD))
+            scopes += delivery.in_records(["skipped", queue.name], scope.skipped)
     messages = store.messages.copy()
     has_refs = version >= PAYLOAD_FILES_SINCE
     rows = _records_with_refs("messages", messages) if has_refs else _message_records("messages", messages.items())
@@ -106,8 +113,12 @@ def records_of(store: QueueStore, features: Features, version: int = 0) -> Itera
         _running_records(running), _dedup_records(recent), rows, of_delivery.orders(messages)
     )
     popped = _records_with_refs("popped", store.popped.table.copy())
+    lines = chain(
+        delivery.in_records(["due"], [*store.calendar.timers.line]),
+        delivery.in_records(["dated"], [*store.dates.timers.line]),
+    )
     rest: Iterator[Record] = chain(
-        features.schedules.records(), features.moves.records(), scopes, popped, of_delivery.rest()
+        features.schedules.records(), features.moves.records(), scopes, popped, lines, of_delivery.rest()
     )
     if any(each.deleted for each in store.cutoffs.values()):
         return chain(heads, features.sweeps.records(), records, rest)
@@ -167,7 +178,7 @@ def _segment_records(kind: str, messages: Iterable[tuple[int, Message]], encoded
 
 
 def _written(details: Details) -> list[Any]:
-    fields: list[Any] = list(msgspec.structs.astuple(details))
+    fields: list[Any] = list(all_fields(details))
     if details.failure is not None:
         fields[DETAILS_ALWAYS] = msgspec.structs.astuple(details.failure)
     return _without_end(fields, DETAILS_ALWAYS, _NO_DETAILS)
@@ -201,12 +212,13 @@ def read_into(store: QueueStore, features: Features, records: Iterable[list[Any]
             case ["group", next_id, next_receipt, time_ms, *added]:
                 store.next_id, store.next_receipt, store.time_ms = next_id, next_receipt, time_ms
                 store.calendar.advance_horizon(time_ms)
-                store.queue_calendar.advance_horizon(time_ms)
                 store.forget_at_ms = (time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
                 if added:
                     store.has_more_idle, store.forget_at_ms = True, time_ms
             case ["version", version, *added]:
                 store.version, store.last_stamp, *_ = version, *added, 0
+            case ["reserving", first_id]:
+                store.reserving_id = first_id
             case ["queue", name, settings, counters, empty_since_ms, *added]:
                 queue = store.queues[name] = Queue(name, counters=QueueCounters(*counters))
                 store.set(queue, _settings_of(settings))
@@ -223,12 +235,16 @@ def read_into(store: QueueStore, features: Features, records: Iterable[list[Any]
                 store.queues[name].running.update(zip(ids, times, strict=True))
             case ["hashed", name, offset, chunk]:
                 store.queues[name].ids.window.hashed.restore(offset, chunk)
+            case ["due" | "dated" as kind, names]:
+                (store.calendar if kind == "due" else store.dates).timers.join_line(names)
             case ["schedules" | "schedule", *_]:
                 features.schedules.restore(record)
             case ["moves" | "move", *_]:
                 features.moves.restore(record)
             case ["scope", name, *fields]:
                 restore_scope(store.queues[name], *fields)
+            case ["skipped", name, groups] if (scope := scope_of(store.queues[name])) is not None:
+                scope.skipped.add_all(groups)
             case ["sweep", *_]:
                 features.sweeps.restore(record)
             case _:

@@ -10,8 +10,6 @@ argument.
 
 from collections.abc import Mapping, Sequence
 
-import msgspec
-
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.limits import Limits
@@ -28,17 +26,16 @@ from ..indexes.deadlines import DeadlineCalendar
 from ..indexes.message_table import MessageTable
 from ..indexes.queue import Queue
 from ..model.commands import Enqueue
-from ..model.limits import LARGE_PAYLOAD_BYTES, LIMITS, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
+from ..model.details import NO_DETAILS, Details
+from ..model.limits import GROWTH_BYTES, LARGE_PAYLOAD_BYTES, LIMITS, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
 from ..model.messages import (
     DATED_MS,
     DEAD,
     ENDLESS_MS,
     IN_FLIGHT,
-    NO_DETAILS,
     READY,
     Consumer,
     Consumers,
-    Details,
     Exit,
     Message,
     new_message,
@@ -47,6 +44,9 @@ from ..model.settings import QueueSettings, labels_bytes
 from .cutoffs import NO_CUTOFF, Cutoff
 from .idle import IdleQueues
 from .popped import PoppedPayloads
+
+#: The `reserving_id` before log version `GROWTH_SINCE`. It is above all ids.
+NO_RESERVE = 1 << 64
 
 
 class QueueStore:
@@ -67,6 +67,11 @@ class QueueStore:
         self.bytes = 0
         #: The part of `bytes` that large payloads take, whether this node has them in memory or on disk.
         self.large_bytes = 0
+        #: Sum of `memory_of` over all messages, and an upper bound for the part of it that is not allocated yet.
+        self.memory_bytes = self.reserved_bytes = 0
+        #: The first id for which `GROWTH_BYTES` are reserved. A reserve for older messages could fill the group at
+        #: its upgrade.
+        self.reserving_id = NO_RESERVE
         #: The log version. Below `STORED_VERSION_SINCE`, it is that of the last entry, and 0 after a restore.
         self.version = 0
         #: The id of the next message. It never decreases.
@@ -79,15 +84,15 @@ class QueueStore:
         self.dead_bytes = 0
         #: `(source, queue)` -> number of messages in `queue` that failed in `source`. Derived from the messages.
         self.by_source: dict[tuple[str, str], int] = {}
-        #: The `counted_bytes` and the `large_bytes` of the same messages.
+        #: The `counted_bytes` and the `memory_of` of the same messages.
         self.bytes_by_source: dict[tuple[str, str], tuple[int, int]] = {}
         #: Cluster time of the last entry. Cluster time is the clock that the leader writes into each entry.
         self.time_ms = 0
-        self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
-        #: `(date_ms, id)` of the messages that are delayed until a date. Derived from the messages.
-        self.dates: SortedSet[tuple[int, int]] = SortedSet()
+        self.calendar = DeadlineCalendar(self.messages)
+        #: The messages that are delayed until a date, in Unix time.
+        self.dates = DeadlineCalendar(self.messages)
         #: The time of each queue's next cleanup (`Queue.due_ms`), in which the module `expiry` removes expired items.
-        self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
+        self.queue_calendar: SortedSet[tuple[int, str]] = SortedSet()
         #: Number of queues in `queue_calendar`.
         self.queues_due = 0
         #: The queues that this entry changed (a dict as an ordered set). Each gets a new `due_ms` after the command.
@@ -112,6 +117,45 @@ class QueueStore:
         """The memory of all queues, their labels and their exceptions, without messages."""
         return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.dispatcher.usage.exception_bytes
 
+    def memory_of(self, message_id: int, message: Message) -> int:
+        """Returns the size of a message for `memory_bytes_max`. With a reserve, only a long reason can raise it."""
+        length = len(message.payload)
+        size, history, _ = (0, 0, 0) if message.details is None else message.details.sizes()
+        size += MESSAGE_OVERHEAD_BYTES + (0 if length >= LARGE_PAYLOAD_BYTES else length)
+        return size if message_id < self.reserving_id else size + GROWTH_BYTES - history
+
+    def count_bytes(self, queue: Queue | None, size: int, large_bytes: int, reserving: int) -> None:
+        """Adds `size` for messages that have no history (`Details.sizes`). `reserving` is their number of
+        reserves."""
+        memory_bytes = size - large_bytes + reserving * GROWTH_BYTES
+        if queue is not None:
+            queue.bytes += size
+            queue.memory_bytes += memory_bytes
+        self.bytes += size
+        self.memory_bytes += memory_bytes
+        self.large_bytes += large_bytes
+        self.reserved_bytes += reserving * GROWTH_BYTES
+
+    def _count_details(self, queue: Queue | None, message_id: int, details: Details, change: int) -> None:
+        """Adds the details of a message to the counts, or subtracts them. `change` is 1 or -1."""
+        size, history, grown = details.sizes()
+        memory_bytes = size
+        if message_id >= self.reserving_id:
+            memory_bytes -= history
+            self.reserved_bytes -= change * grown
+        self.bytes += change * size
+        self.memory_bytes += change * memory_bytes
+        if queue is not None:
+            queue.bytes += change * size
+            queue.memory_bytes += change * memory_bytes
+
+    def _count_dead(self, queue: Queue, message_id: int, message: Message, change: int) -> None:
+        size = change * message.counted_bytes
+        self.dead_bytes += size
+        queue.dead_bytes += size
+        queue.dead_memory_bytes += change * self.memory_of(message_id, message)
+        self.changed_queues[queue] = None
+
     def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
         """Adds a message to a queue and returns its id. Pass `message_id` for a message from another queue."""
         if not message_id:
@@ -121,16 +165,11 @@ class QueueStore:
             message = _without_running_ttl(context, queue, message)
         self.messages.put(message_id, message)
         queue.enter(message_id, message)
-        size = len(message.payload)
-        if size >= LARGE_PAYLOAD_BYTES:
-            self.large_bytes += size
-        size += MESSAGE_OVERHEAD_BYTES
-        if message.details is not None:
-            size += message.details.counted_bytes
         if not queue.bytes:
             self._end_emptiness(context, queue)
-        queue.bytes += size
-        self.bytes += size
+        length = len(message.payload)
+        large_bytes = length if length >= LARGE_PAYLOAD_BYTES else 0
+        self.count_bytes(queue, MESSAGE_OVERHEAD_BYTES + length, large_bytes, message_id >= self.reserving_id)
         queue.counters.enqueued += 1
         if context.version >= MARKS_SINCE:
             queue.counters.last_arrival = self.next_id + self.last_stamp
@@ -141,7 +180,7 @@ class QueueStore:
             if context.version < REQUEUE_SINCE and message.state == READY and not message.deadline_ms:
                 # Nodes with log version 7 have a bug: a moved message that never expires gets the deadline 0, so the
                 # next entry drops it. Repeat the bug for older log versions, because all replicas must agree.
-                self.calendar.set(message_id, 0)
+                self.calendar.set(queue.name, message_id, 0)
         self.dispatcher.on_changed(queue, message_id, None, message)
         for watcher in queue.watchers:
             watcher.on_changed(queue, message_id, None, message)
@@ -196,11 +235,10 @@ class QueueStore:
         queue.enter_new(ids, messages)
         lengths = [len(message.payload) for message in messages]
         size = len(ids) * MESSAGE_OVERHEAD_BYTES + sum(lengths) + details_bytes
-        self.large_bytes += sum([each for each in lengths if each >= LARGE_PAYLOAD_BYTES])
+        large_bytes = sum([each for each in lengths if each >= LARGE_PAYLOAD_BYTES])
         if size and not queue.bytes:
             self._end_emptiness(context, queue)
-        queue.bytes += size
-        self.bytes += size
+        self.count_bytes(queue, size, large_bytes, len(ids) if ids.start >= self.reserving_id else 0)
         queue.counters.enqueued += len(ids)
         if ids and context.version >= MARKS_SINCE:
             queue.counters.last_arrival = self.next_id + self.last_stamp
@@ -223,9 +261,9 @@ class QueueStore:
     def _set_deadlines(self, message_id: int, message: Message) -> None:
         deadline_ms = message.deadline_ms
         if deadline_ms:
-            self.calendar.set(message_id, deadline_ms)
+            self.calendar.set(message.queue, message_id, deadline_ms)
         if message.due_ms > DATED_MS:
-            self.dates.add((message.due_ms - DATED_MS, message_id))
+            self.dates.set(message.queue, message_id, message.due_ms - DATED_MS)
 
     def move(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
         """Replaces the record `old` with `new`."""
@@ -237,9 +275,9 @@ class QueueStore:
         if new.state != IN_FLIGHT and new.state != old.state and self.version >= MARKS_SINCE:
             new = self._stamped(new)
         if (old.due_ms or old.expires_ms) and (deadline_ms := old.deadline_ms):
-            self.calendar.clear(message_id, deadline_ms)
+            self.calendar.clear(old.queue, message_id, deadline_ms)
         if old.due_ms > DATED_MS:
-            self.dates.remove((old.due_ms - DATED_MS, message_id))
+            self.dates.clear(old.queue, message_id, old.due_ms - DATED_MS)
         if old.state == IN_FLIGHT and new.state != IN_FLIGHT:
             queue.running.pop(message_id, None)
         queue.leave(message_id, old)
@@ -249,29 +287,29 @@ class QueueStore:
         for watcher in queue.watchers:
             watcher.on_changed(queue, message_id, old, new)
         if new.details is not old.details:
-            size = new.counted_bytes - old.counted_bytes
-            queue.bytes += size
-            self.bytes += size
+            if old.details is not None:
+                self._count_details(queue, message_id, old.details, -1)
+            if new.details is not None:
+                self._count_details(queue, message_id, new.details, 1)
         if new.details is not None:
             if new.details.dedup_id:
                 queue.ids.update(message_id, old, new)
-            self._count_for_source(new, 1)
-        if old.details is not None:
-            self._count_for_source(old, -1)
+            if new.details.source:
+                self._count_for_source(message_id, new, 1)
+        if old.details is not None and old.details.source:
+            self._count_for_source(message_id, old, -1)
         if old.consumer is not None:
             self.consumers.remove_message(old.consumer)
         if new.consumer is not None:
             self.consumers.add_message(new.consumer)
         if old.state == DEAD:
-            self.dead_bytes -= old.counted_bytes
-            self.changed_queues[queue] = None
+            self._count_dead(queue, message_id, old, -1)
         elif new.state == DEAD:
-            self.dead_bytes += new.counted_bytes
-            self.changed_queues[queue] = None
+            self._count_dead(queue, message_id, new, 1)
         elif queue.settings.message_ttl_ms:
             self.changed_queues[queue] = None
         if deadline_ms := new.due_ms if new.state == IN_FLIGHT else new.deadline_ms:
-            self.calendar.set(message_id, deadline_ms)
+            self.calendar.set(new.queue, message_id, deadline_ms)
 
     def deliver_plain(
         self, queue: Queue, taken: Mapping[int, Message], due_ms: int, consumer: Consumer | None
@@ -282,7 +320,7 @@ class QueueStore:
         for receipt, (message_id, ready) in enumerate(taken.items(), self.next_receipt):
             message = delivered[message_id] = ready.moved(IN_FLIGHT, due_ms, receipt, ready.deliveries + 1, consumer)
             self.messages.put(message_id, message)
-            self.calendar.set(message_id, due_ms)
+            self.calendar.set(message.queue, message_id, due_ms)
         self.next_receipt += len(taken)
         queue.enter_flight(taken)
         if consumer is not None:
@@ -308,18 +346,21 @@ class QueueStore:
 
     def _leave(self, queue: Queue | None, message_id: int, message: Message) -> None:
         if (message.due_ms or message.expires_ms) and (deadline_ms := message.deadline_ms):
-            self.calendar.clear(message_id, deadline_ms)
+            self.calendar.clear(message.queue, message_id, deadline_ms)
         if message.due_ms > DATED_MS:
-            self.dates.remove((message.due_ms - DATED_MS, message_id))
+            self.dates.clear(message.queue, message_id, message.due_ms - DATED_MS)
         if message.consumer is not None:
             self.consumers.remove_message(message.consumer)
-        size = len(message.payload)
-        if size >= LARGE_PAYLOAD_BYTES:
-            self.large_bytes -= size
-        size += MESSAGE_OVERHEAD_BYTES
+        # This undoes `count_bytes` without a call, because each ack runs it.
+        length, reserve = len(message.payload), GROWTH_BYTES if message_id >= self.reserving_id else 0
+        size, large_bytes = MESSAGE_OVERHEAD_BYTES + length, length if length >= LARGE_PAYLOAD_BYTES else 0
         if message.details is not None:
-            size += message.details.counted_bytes
+            self._count_details(queue, message_id, message.details, -1)
+        memory_bytes = size - large_bytes + reserve
         self.bytes -= size
+        self.memory_bytes -= memory_bytes
+        self.large_bytes -= large_bytes
+        self.reserved_bytes -= reserve
         if queue is None:
             return
         if message.state == IN_FLIGHT:
@@ -331,12 +372,12 @@ class QueueStore:
         if message.details is not None:
             self._drop_details(queue, message_id, message)
         queue.bytes -= size
+        queue.memory_bytes -= memory_bytes
         if not queue.bytes:
             queue.empty_since_ms = self.time_ms
             self.idle.update(queue)
         if message.state == DEAD:
-            self.dead_bytes -= size
-            self.changed_queues[queue] = None
+            self._count_dead(queue, message_id, message, -1)
         elif queue.settings.message_ttl_ms:
             self.changed_queues[queue] = None
 
@@ -393,7 +434,7 @@ class QueueStore:
         """Returns the details of a redriven or moved message, with a position at the end of its message group."""
         if not details.group or context.version < REQUEUE_SINCE:
             return None if details == NO_DETAILS else details
-        return msgspec.structs.replace(details, position=self.last_position())
+        return details.changed(position=self.last_position())
 
     def last_position(self) -> int:
         """Returns a new position in a message group, which is behind all existing messages."""
@@ -402,46 +443,46 @@ class QueueStore:
 
     def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
         assert message.details is not None, "the message has details"
-        self._count_for_source(message, 1)
+        self._count_details(queue, message_id, message.details, 1)
+        self._count_for_source(message_id, message, 1)
         if message.details.dedup_id:
             queue.ids.update(message_id, None, message)
 
     def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
         assert message.details is not None, "the message has details"
-        self._count_for_source(message, -1)
+        self._count_for_source(message_id, message, -1)
         if message.details.dedup_id:
             queue.ids.update(message_id, message, None)
 
-    def _count_for_source(self, message: Message, change: int) -> None:
+    def _count_for_source(self, message_id: int, message: Message, change: int) -> None:
         """Updates `by_source`. A message that has failed again is a dead letter of its current queue instead."""
         if message.details is not None and (source := message.details.source) and message.state != DEAD:
             pair = source, message.queue
-            size, large = self.bytes_by_source.pop(pair, (0, 0))
+            size, memory_bytes = self.bytes_by_source.pop(pair, (0, 0))
             if count := self.by_source.pop(pair, 0) + change:
                 self.by_source[pair] = count
                 self.bytes_by_source[pair] = (
                     size + change * message.counted_bytes,
-                    large + change * message.large_bytes,
+                    memory_bytes + change * self.memory_of(message_id, message),
                 )
 
     def restore(self, queue: Queue | None, message_id: int, message: Message) -> None:
         """Restores a message from a snapshot. The caller must tell `delivery`. `queue` is None for a leftover."""
-        size = message.counted_bytes
         self.messages.put(message_id, message)
-        self.bytes += size
-        self.large_bytes += message.large_bytes
         if message.consumer is not None:
             self.consumers.add_message(message.consumer)
         self._set_deadlines(message_id, message)
+        size = MESSAGE_OVERHEAD_BYTES + len(message.payload)
+        self.count_bytes(queue, size, message.large_bytes, message_id >= self.reserving_id)
         if queue is None:
+            self._count_details(None, message_id, message.details or NO_DETAILS, 1)
             self._count_leftovers(message.queue, 1)
             return
         queue.enter(message_id, message)
-        queue.bytes += size
         if message.details is not None:
             self._add_details(queue, message_id, message)
         if message.state == DEAD:
-            self.dead_bytes += size
+            self._count_dead(queue, message_id, message, 1)
 
     def queue(self, name: str) -> Queue:
         """Returns the queue, and creates it if necessary. Call `Capacity.make_room` before a creation."""
@@ -488,11 +529,11 @@ class QueueStore:
     def set_due(self, queue: Queue, due_ms: int) -> None:
         """Sets the time at which `expiry` next checks the queue. 0 means never."""
         if queue.due_ms:
-            self.queue_calendar.clear(queue.name, queue.due_ms)
+            self.queue_calendar.remove((queue.due_ms, queue.name))
             self.queues_due -= 1
         queue.due_ms = due_ms
         if due_ms:
-            self.queue_calendar.set(queue.name, due_ms)
+            self.queue_calendar.add((due_ms, queue.name))
             self.queues_due += 1
 
 

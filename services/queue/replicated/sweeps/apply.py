@@ -1,15 +1,18 @@
 """Applies the commands that start and continue a sweep. `steps`, `old` and `life_cycle.delays` have the steps."""
 
+from operator import itemgetter
+
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.base.replicated.versions import LIMITED_REDRIVE_SINCE, SWEEP_SCOPE_SINCE
+from mufakat_server.services.base.replicated.versions import LIMITED_REDRIVE_SINCE, OWN_SCANS_SINCE, SWEEP_SCOPE_SINCE
 
 from ..indexes.queue import Queue
 from ..life_cycle import delays
 from ..model.commands import ChangeDelay, Delete, Purge, Redrive
-from ..model.messages import DEAD, IN_FLIGHT
+from ..model.limits import SCANNED_PER_ENTRY_MAX, SCANNED_PER_WORK
+from ..model.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from ..model.results import SweepResult, quota
 from ..storage import by_group
 from ..storage.preconditions import Mark, is_past
@@ -33,15 +36,16 @@ def start_sweep(store: QueueStore, sweeps: Sweeps, context: ApplyContext, comman
         if not isinstance(step, Delete):
             step, last_stamp = replace(step, before_id=mark.before_id), mark.last_stamp
     count = 0 if queue is None else _count(queue, step)
+    ids: list[int] = []
     if has_scope and isinstance(step, Delete):
-        result = _delete_at_once(store, sweeps, context, step)
+        result, ids = _delete_at_once(store, sweeps, context, step)
     else:
         result = _run_step(store, sweeps, context, step, last_stamp)
     if not result.get("more"):
         return result
     done = result[COUNTED[type(step)]]
     sweep = SweepRecord(
-        step_after(step, result), sweeps.last_id + 1, count, done, has_scope=has_scope, last_stamp=last_stamp
+        step_after(step, result), sweeps.last_id + 1, count, done, has_scope=has_scope, last_stamp=last_stamp, ids=ids
     )
     sweeps.put(sweep)
     return {**result, "sweep_id": str(sweep.id), "count": count}
@@ -53,7 +57,7 @@ def continue_sweep(store: QueueStore, sweeps: Sweeps, context: ApplyContext, com
         return {"ok": True}
     step = sweep.next_step
     if sweep.has_scope and isinstance(step, Delete):
-        result = steps.drop_leftovers(store, context, step)
+        result = steps.drop_leftovers(store, context, step, sweep.ids)
         # A deadline or another delete can also free a leftover, so the steps may add up to a different number.
         done = min(sweep.done + result["purged"], sweep.count) if result["more"] else sweep.count
     else:
@@ -103,17 +107,25 @@ def redrive(store: QueueStore, context: ApplyContext, step: Redrive, last_stamp:
     return steps.redrive(store, context, step, last_stamp)
 
 
-def _delete_at_once(store: QueueStore, sweeps: Sweeps, context: ApplyContext, step: Delete) -> SweepResult:
-    """Deletes the queue in this entry. If messages remain, they become leftovers."""
-    result = steps.drop_all(store, context, Delete(step.queue, step.force))
+def _delete_at_once(
+    store: QueueStore, sweeps: Sweeps, context: ApplyContext, step: Delete
+) -> tuple[SweepResult, list[int]]:
+    """Deletes the queue in this entry. If messages remain, they become leftovers. Also returns `SweepRecord.ids`."""
+    result, ids = steps.drop_all(store, context, Delete(step.queue, step.force)), list[int]()
     if not result["ok"]:
-        return result
+        return result, ids
     if result["more"]:
-        store.abandon(store.queues[step.queue])
+        queue = store.queues[step.queue]
+        if context.version >= OWN_SCANS_SINCE and len(queue) <= SCANNED_PER_ENTRY_MAX:
+            waiting = by_group.messages(store, queue, "", (READY, DELAYED, DEAD))
+            ids = sorted([*queue.in_flight, *map(itemgetter(0), waiting)])
+            context.spend(len(ids) // SCANNED_PER_WORK)
+            result["after_id"] = 0
+        store.abandon(queue)
     elif result["deleted"]:
         store.forget(store.queues[step.queue])
     _end_sweeps(sweeps, step.queue)
-    return result
+    return result, ids
 
 
 def _end_sweeps(sweeps: Sweeps, name: str) -> None:

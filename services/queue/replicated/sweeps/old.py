@@ -12,11 +12,13 @@ from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE
 
 from ..indexes.queue import QueueCounters
 from ..model.commands import Delete, Redrive
-from ..model.messages import NO_DETAILS
+from ..model.details import NO_DETAILS
 from ..model.results import SweepResult
 from ..model.settings import QueueSettings
 from ..storage.store import QueueStore
 from . import steps
+from .old_scans import has_dead
+from .scanning import step_size
 from .state import SweepRecord, Sweeps
 
 
@@ -32,7 +34,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
         return {"ok": True, "moved": 0, "more": False, "before_id": before_id}
     expires_ms = queue.settings.message_ttl_ms and context.time_ms + queue.settings.message_ttl_ms
     chosen = takewhile(before_id.__gt__, steps.dead_after(store, queue, command, command.after_id))
-    ids = [*islice(chosen, steps.step_size(context))]
+    ids = [*islice(chosen, step_size(context))]
     for message_id in ids:
         dead = kept = store.messages[message_id]
         dedup_id = (dead.details or NO_DETAILS).dedup_id
@@ -40,7 +42,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
             kept = dead.with_details(dedup_id="")
         store.move(queue, message_id, dead, replace(steps.redriven(store, context, kept, 0), expires_ms=expires_ms))
     context.spend(len(ids))
-    more = not command.ids and steps.has_dead(queue, before_id)
+    more = not command.ids and has_dead(queue, before_id)
     return {"ok": True, "moved": len(ids), "more": more, "before_id": before_id}
 
 

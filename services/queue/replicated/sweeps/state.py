@@ -1,6 +1,6 @@
 """Replicated state of the running and recently ended sweeps. A sweep that needs only one step is not recorded."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -30,6 +30,9 @@ class SweepRecord(Struct, frozen=True):
     has_scope: bool = False
     #: If the sweep has a mark, it spares the messages with a higher stamp.
     last_stamp: int | None = None
+    #: The sorted ids of the leftovers, while the delete of a small queue runs. Without them, its steps scan all
+    #: messages.
+    ids: Sequence[int] = ()
 
     @property
     def frees_leftovers(self) -> bool:
@@ -68,7 +71,7 @@ class Sweeps:
         """Records the final state of sweeps of one queue."""
         for sweep in sweeps:
             self.running.pop(sweep.id, None)
-            self._remember(replace(sweep, is_running=False))
+            self._remember(replace(sweep, is_running=False, ids=()))
         if self._cutoffs.pop(queue, None) is not None:
             for sweep in self.of(queue):
                 self.put(sweep)
@@ -106,5 +109,6 @@ def _widen(cutoff: Cutoff, sweep: SweepRecord) -> None:
 
 def _record_of(sweep: SweepRecord) -> list[Any]:
     # Older releases must be able to read the sweeps of their log versions.
-    step, *fields = astuple(sweep)[: None if sweep.last_stamp is not None else -1 if sweep.has_scope else -2]
+    omitted = 0 if sweep.ids else 1 if sweep.last_stamp is not None else 2 if sweep.has_scope else 3
+    step, *fields = astuple(sweep)[: -omitted or None]
     return ["sweep", step.OP, fields_of(step), *fields]

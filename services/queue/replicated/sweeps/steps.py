@@ -7,22 +7,24 @@ Each log entry does one step. If its result has `"more": True`, the caller runs 
 With the `last_stamp` of a mark, a step also spares the messages that have entered their state since that mark.
 """
 
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from itertools import islice, takewhile
 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import OWN_SCANS_SINCE
 
 from ..indexes.queue import Queue
 from ..model.commands import Delete, Purge, Redrive
-from ..model.limits import SCANNED_PER_ENTRY_MAX, SCANNED_PER_WORK, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
-from ..model.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY, Details, Exit, Message
+from ..model.details import NO_DETAILS
+from ..model.messages import DEAD, DELAYED, IN_FLIGHT, READY, Exit, Message
 from ..model.results import SweepResult
 from ..storage import by_group
-from ..storage.cutoffs import NO_CUTOFF
 from ..storage.store import QueueStore
+from . import old_scans, scanning
+from .scanning import step_size
 
 ALL_STATES = frozenset((READY, DELAYED, IN_FLIGHT, DEAD))
 
@@ -73,10 +75,7 @@ def dead_after(store: QueueStore, queue: Queue, command: Redrive, after_id: int)
 def redriven(store: QueueStore, context: ApplyContext, dead: Message, arrived_ms: int) -> Message:
     """Returns the record of a dead letter that is ready again."""
     before = dead.details or NO_DETAILS
-    kept = Details(
-        before.group, before.dedup_id, headers=before.headers, source=before.source, arrived_ms=arrived_ms,
-        until_started=before.until_started,
-    )  # fmt: skip
+    kept = before.sent(source=before.source, arrived_ms=arrived_ms)
     return replace(dead, expires_ms=0, state=READY, receipt=0, deliveries=0, details=store.requeued(context, kept))
 
 
@@ -84,7 +83,7 @@ def _redriven_bytes(dead: Message) -> int:
     """Returns the size of a dead letter without the records of its deliveries, which a redrive removes."""
     if dead.details is None:
         return len(dead.payload)
-    return len(dead.payload) + replace(dead.details, failure=None, first_ms=0).counted_bytes
+    return len(dead.payload) + dead.details.changed(failure=None, first_ms=0).counted_bytes
 
 
 def purge(store: QueueStore, context: ApplyContext, command: Purge, last_stamp: int | None = None) -> SweepResult:
@@ -92,10 +91,10 @@ def purge(store: QueueStore, context: ApplyContext, command: Purge, last_stamp: 
     before_id = command.before_id or store.next_id
     if queue is None:
         return {"ok": True, "purged": 0, "more": False, "before_id": before_id, "after_id": 0}
-    if command.group:
-        return _purge_group(store, context, queue, command, before_id, last_stamp)
+    if command.group and context.version < OWN_SCANS_SINCE:
+        return old_scans.purge_group(store, context, queue, command, before_id, last_stamp)
     states = frozenset(command.states)
-    return _drop(store, context, queue, "purged", states, before_id, command.after_id, last_stamp)
+    return _drop(store, context, queue, "purged", states, before_id, command.after_id, last_stamp, command.group)
 
 
 def drop_all(store: QueueStore, context: ApplyContext, command: Delete) -> SweepResult:
@@ -112,13 +111,18 @@ def drop_all(store: QueueStore, context: ApplyContext, command: Delete) -> Sweep
     return {**_drop(store, context, queue, "deleted", ALL_STATES, before_id, command.after_id), "deleted": True}
 
 
-def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete) -> SweepResult:
-    """Runs a later step of a delete. It does not touch a new queue with the same name."""
-    name, serials = command.queue, range(command.before_id)
-    left = store.leftovers.get(name, 0)
-    found, after_id, more = _scan(
-        store, context, name, ALL_STATES, serials, command.after_id, step_size(context), left
-    )
+def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete, ids: Sequence[int]) -> SweepResult:
+    """Runs a later step of a delete. It does not touch a new queue with the same name. See `SweepRecord.ids`."""
+    name, after_id, most = command.queue, command.after_id, step_size(context)
+    if ids:
+        start = bisect_right(ids, after_id)
+        chosen, more = ids[start : start + most], start + most < len(ids)
+        # A deadline or another delete may have removed some.
+        found, after_id = [(each, store.messages[each]) for each in store.messages.existing(chosen)], chosen[-1]
+        context.spend(len(chosen))
+    else:
+        serials, left = range(command.before_id), store.leftovers.get(name, 0)
+        found, after_id, more = scanning.scan(store, context, name, ALL_STATES, serials, after_id, most, left)
     for message_id, message in found:
         store.remove(None, message_id, message, "deleted")
     return {"ok": True, "purged": len(found), "more": more, "before_id": command.before_id, "after_id": after_id}
@@ -133,123 +137,11 @@ def _drop(
     before_id: int,
     after_id: int,
     last_stamp: int | None = None,
+    group: str = "",
 ) -> SweepResult:
-    """Runs one step. Drops dead letters first, then scans all messages after `after_id` for the other `states`."""
-    dropped, most = 0, step_size(context)
-    while DEAD in states and dropped < most and _starts_with_dead(store, queue, before_id, last_stamp):
-        _drop_oldest_dead(store, queue, why)
-        dropped += 1
-    context.spend(dropped)
-    left = _count_live(queue, states)
-    if DEAD in states and has_dead(queue, before_id):
-        # A dead letter with a new serial may hide older ones, which the scan then has to find.
-        left += len(queue.dead)
-    serials = range(store.cutoffs.get(queue.name, NO_CUTOFF).deleted, before_id)
-    found, after_id, more = _scan(
-        store, context, queue.name, states, serials, after_id, most - dropped, left, "", last_stamp
-    )
+    if context.version < OWN_SCANS_SINCE:
+        return old_scans.drop(store, context, queue, why, states, before_id, after_id, last_stamp)
+    found, after_id, more = scanning.find(store, context, queue, group, states, before_id, after_id, last_stamp)
     for message_id, message in found:
         store.remove(queue, message_id, message, why)
-    return {
-        "ok": True,
-        "purged": dropped + len(found),
-        "more": more or (DEAD in states and _starts_with_dead(store, queue, before_id, last_stamp)),
-        "before_id": before_id,
-        "after_id": after_id,
-    }
-
-
-def _purge_group(
-    store: QueueStore, context: ApplyContext, queue: Queue, command: Purge, before_id: int, last_stamp: int | None
-) -> SweepResult:
-    """Runs one step of the purge of a message group. It takes the group's first messages from the indexes.
-
-    These have no cursor that survives a change of state, and omit the messages in flight. So if they yield too few
-    of the purge's messages and the group has further ones, the step scans all messages instead.
-    """
-    group, states, most, after_id = command.group, frozenset(command.states), step_size(context), command.after_id
-    left = sum(by_group.count(queue, group, state) for state in states)
-    indexed = ((each, state) for state in sorted(states - {IN_FLIGHT}) for each in by_group.ids(queue, group, state))
-    first = [
-        (each, message) for each, state in islice(indexed, most) if (message := store.messages[each]).state == state
-    ]
-    found = [(each, message) for each, message in first if _is_affected(each, message, before_id, last_stamp)]
-    context.spend(len(first))
-    more = len(first) < left
-    if more and 2 * len(found) < most:
-        serials = range(store.cutoffs.get(queue.name, NO_CUTOFF).deleted, before_id)
-        found, after_id, more = _scan(
-            store, context, queue.name, states, serials, after_id, most, left, group, last_stamp
-        )
-    for message_id, message in found:
-        store.remove(queue, message_id, message, "purged")
     return {"ok": True, "purged": len(found), "more": more, "before_id": before_id, "after_id": after_id}
-
-
-def _drop_oldest_dead(store: QueueStore, queue: Queue, why: Exit) -> None:
-    """Removes the dead letter with the lowest id. The queue must have a dead letter."""
-    message_id = queue.dead.first()
-    assert message_id is not None, queue.name
-    store.remove(queue, message_id, store.messages[message_id], why)
-
-
-def _scan(
-    store: QueueStore,
-    context: ApplyContext,
-    name: str,
-    states: frozenset[int],
-    serials: range,
-    after_id: int,
-    count_max: int,
-    left: int,
-    group: str = "",
-    last_stamp: int | None = None,
-) -> tuple[list[tuple[int, Message]], int, bool]:
-    """Finds up to `count_max` messages to remove. Returns them, the last scanned id, and whether to scan further.
-
-    `left` is an upper bound for the number of such messages. If `group` is not empty, other groups are skipped.
-    """
-    found: list[tuple[int, Message]] = []
-    scanned, more = 0, False
-    for scanned, (message_id, message) in enumerate(store.messages.following(after_id)):
-        if message_id >= serials.stop or len(found) == left:
-            break
-        if scanned >= SCANNED_PER_ENTRY_MAX or len(found) >= count_max:
-            more = True
-            break
-        after_id = message_id
-        is_there = message.state in states and message.queue == name
-        if (
-            is_there
-            and message.serial(message_id) in serials
-            and group in ("", message.group)
-            and not message.is_stamped_after(last_stamp)
-        ):
-            found.append((message_id, message))
-    context.spend(len(found) + scanned // SCANNED_PER_WORK)
-    return found, after_id, more
-
-
-def step_size(context: ApplyContext) -> int:
-    return SWEEP_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else min(SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX)
-
-
-def has_dead(queue: Queue, before_id: int) -> bool:
-    oldest = queue.dead.first()
-    return oldest is not None and oldest < before_id
-
-
-def _starts_with_dead(store: QueueStore, queue: Queue, before_id: int, last_stamp: int | None) -> bool:
-    """Returns True if the sweep affects the dead letter with the lowest id."""
-    oldest = queue.dead.first()
-    return oldest is not None and _is_affected(oldest, store.messages[oldest], before_id, last_stamp)
-
-
-def _is_affected(message_id: int, message: Message, before_id: int, last_stamp: int | None) -> bool:
-    return message.serial(message_id) < before_id and not message.is_stamped_after(last_stamp)
-
-
-def _count_live(queue: Queue, states: frozenset[int]) -> int:
-    """Returns the number of messages in these states, not counting dead letters."""
-    sizes = {READY: queue.ready, DELAYED: len(queue.delayed), IN_FLIGHT: len(queue.in_flight)}
-    return sum(size for state, size in sizes.items() if state in states)

@@ -49,7 +49,7 @@ async def test_concurrent_request_does_not_recreate_a_deleted_queue(sqs: Sqs) ->
 
 async def test_queue_is_deleted_despite_a_concurrent_send(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
     """Deleting a large queue takes several entries, and messages can arrive between them."""
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.steps.SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.scanning.SWEEP_PER_ENTRY_MAX", 1)
     url = await sqs.queue()
     for _ in range(3):
         await sqs.send_message(QueueUrl=url, MessageBody="1")
@@ -67,7 +67,7 @@ async def test_queue_is_deleted_despite_a_concurrent_send(sqs: Sqs, monkeypatch:
 
 
 async def test_queue_that_is_created_during_a_delete_survives(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.steps.SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.scanning.SWEEP_PER_ENTRY_MAX", 1)
     url = await sqs.queue()
     for _ in range(3):
         await sqs.send_message(QueueUrl=url, MessageBody="1")

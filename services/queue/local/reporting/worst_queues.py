@@ -20,11 +20,11 @@ from mufakat_server.common.telemetry.metric_families import GaugeFamily
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
 from mufakat_server.common.yielding import in_slices
 
-from ..replicated.delivery import views
-from ..replicated.delivery.views import LimitName
-from ..replicated.indexes.queue import Queue
-from ..replicated.inspection import queries
-from ..replicated.storage.store import QueueStore
+from ...replicated.delivery import views
+from ...replicated.delivery.views import LimitName
+from ...replicated.indexes.queue import Queue
+from ...replicated.inspection import queries
+from ...replicated.storage.store import QueueStore
 
 #: Maximum number of queues in each metric.
 WORST_QUEUES_MAX = 10

@@ -5,9 +5,9 @@ from itertools import islice
 from mufakat_server.common.telemetry.item_history import ItemHistory
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..replicated.inspection.queries import dead_letters
-from ..replicated.machine import QueueMachine
-from ..replicated.storage.store import QueueStore
+from ...replicated.inspection.queries import dead_letters
+from ...replicated.machine import QueueMachine
+from ...replicated.storage.store import QueueStore
 
 #: This many queues are always recorded: the oldest, so that the selection is stable. Others are recorded on request.
 QUEUES_RECORDED_MAX = 200

@@ -15,17 +15,17 @@ from mufakat_server.common.telemetry.metric_families import CounterFamily, Gauge
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
-from mufakat_server.services.base.replicated.room import MEMORY_ROOM
+from mufakat_server.services.base.replicated.room import AMPLE, DISK_ROOM, MEMORY_ROOM
 
-from ..replica import QueueReplica, store_of
-from ..replicated.admission import dead_letters
-from ..replicated.admission.capacity import largest_queue, total_usage
-from ..replicated.indexes.queue import Queue
-from ..replicated.inspection import queries
-from ..replicated.machine import QueueMachine
-from ..replicated.model.limits import ROOM_IDLE_MS
-from ..replicated.storage.store import QueueStore
-from .waiting import WaitLists
+from ...replica import QueueReplica, store_of
+from ...replicated.admission import dead_letters
+from ...replicated.admission.totals import binding_usage, largest_queue
+from ...replicated.indexes.queue import Queue
+from ...replicated.inspection import queries
+from ...replicated.machine import QueueMachine
+from ...replicated.model.limits import ROOM_IDLE_MS
+from ...replicated.storage.store import QueueStore
+from ..waiting import WaitLists
 from .worst_queues import NOTABLE_SECONDS, WORST_QUEUES_MAX, WorstQueues, limit_of
 
 #: Number of queues that get their own label if a scrape names no queue.
@@ -182,12 +182,13 @@ def measure(
 def fullness(machine: ReplicatedMachine[QueueMachine]) -> Iterator[Row]:
     """Yields the used share of each limit for all messages, labelled with the queue that uses most of it."""
     limits, store = machine.limits, machine.inner.store
-    for name, used in total_usage(store).items():
-        if limits.declared[name].since <= machine.version and not limits.followed(name, machine.version):
-            yield (name, largest_queue(store, name) or ""), used / limits.in_force[name]
-    if limits.room is not None:
-        ratio = machine.inner.footprint().data_bytes / limits.room.memory_bytes
-        yield (MEMORY_ROOM, largest_queue(store, MEMORY_ROOM) or ""), ratio
+    rows = [(name, used, limits.in_force[name]) for name, used in binding_usage(store, machine.version).items()]
+    if (room := limits.room) is not None:
+        rows.append((MEMORY_ROOM, machine.inner.footprint().data_bytes, room.memory_bytes))
+        rows.append((DISK_ROOM, store.bytes, room.disk_bytes))
+    for name, used, limit in rows:
+        if limit != AMPLE:
+            yield (name, largest_queue(store, name) or ""), used / limit
 
 
 def dead_fullness(machine: ReplicatedMachine[QueueMachine]) -> list[Row]:

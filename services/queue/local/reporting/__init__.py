@@ -1,0 +1,1 @@
+"""The metrics of the queues, and their history for the web page."""

@@ -1,0 +1,110 @@
+"""Keeps one queue from taking all the space. This applies from log version `SHARES_SINCE` on.
+
+A queue may grow only while it holds at most `SHARE_MULTIPLE` times the space that is still free. Network switches
+divide their buffers with this *dynamic threshold*. It needs no setting, a lone queue gets nearly everything, and each
+further queue gets most of the rest. The space is each limit for all messages, and the *room* while a resource is
+scarce.
+
+A queue holds its messages and its dead letters, also those in its `dead_letter_queue`.
+"""
+
+from typing import NamedTuple
+
+from mufakat_server.services.base.replicated.limits import text_bytes
+from mufakat_server.services.base.replicated.room import AMPLE, DISK_ROOM, MEMORY_ROOM
+from mufakat_server.services.base.replicated.versions import SHARES_SINCE
+
+from ..indexes.queue import Queue
+from ..model.limits import (
+    NEARLY_EMPTY_BYTES,
+    NEARLY_EMPTY_DIVISOR,
+    REASON_MULTIPLE,
+    RESERVE_DIVISOR,
+    SHARE_MULTIPLE,
+    SHORT_REASON_BYTES,
+)
+from ..model.messages import Message
+from ..storage.store import QueueStore
+from . import dead_letters
+from .totals import MEMORY_LIMIT, binding_usage, forwarded_sizes, memory_usage
+
+#: The end of a shortened reason.
+ELLIPSIS = "..."
+_REMEDIES = {MEMORY_ROOM: "give the nodes more memory", DISK_ROOM: "give the nodes more disk space"}
+
+
+class Share(NamedTuple):
+    """One queue's part of one limit."""
+
+    limit: str
+    limit_bytes: int
+    held_bytes: int
+    free_bytes: int
+
+    @property
+    def allowed_bytes(self) -> int:
+        """The size that the queue can reach, if the other queues stay as they are."""
+        return max(0, self.held_bytes + self.free_bytes) * SHARE_MULTIPLE // (SHARE_MULTIPLE + 1)
+
+
+def shares_of(store: QueueStore, queue: Queue) -> list[Share]:
+    if store.version < SHARES_SINCE:
+        return []
+    size, memory = forwarded_sizes(store, queue)
+    size, memory = size + queue.bytes, memory + queue.memory_bytes + queue.rate_bytes(store.version)
+    rows = [
+        (name, store.limits.in_force[name], memory if name == MEMORY_LIMIT else size, used)
+        for name, used in binding_usage(store, store.version).items()
+    ]
+    if (room := store.limits.room) is not None:
+        rows.append((MEMORY_ROOM, room.memory_bytes, memory, memory_usage(store)))
+        rows.append((DISK_ROOM, room.disk_bytes, size, store.bytes))
+    return [Share(name, limit, held, limit - used) for name, limit, held, used in rows if limit != AMPLE]
+
+
+def exceeded(store: QueueStore, queue: Queue) -> Share | None:
+    """Returns the share that keeps the queue from growing, or None."""
+    for share in shares_of(store, queue):
+        if share.held_bytes > share.allowed_bytes and not _may_use_reserve(queue, share):
+            return share
+    return None
+
+
+def _may_use_reserve(queue: Queue, share: Share) -> bool:
+    """A queue whose messages all fail stays nearly empty. So its dead letters must be few, too."""
+    nearly_empty_bytes = min(share.limit_bytes // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES)
+    is_nearly_empty = queue.bytes - queue.dead_bytes <= nearly_empty_bytes
+    return is_nearly_empty and share.held_bytes <= share.limit_bytes // RESERVE_DIVISOR
+
+
+def describe_excess(store: QueueStore, queue: Queue, share: Share) -> str:
+    remedy = _REMEDIES.get(share.limit, f"raise `{share.limit}` with /admin/limits")
+    is_memory = share.limit in (MEMORY_LIMIT, MEMORY_ROOM)
+    held = f"{share.held_bytes} bytes"
+    if dead_bytes := dead_letters.sizes_of(store, queue)[is_memory]:
+        held += f" ({dead_bytes} in dead letters)"
+    if is_memory and (rate_bytes := queue.rate_bytes(store.version)):
+        held += f" ({rate_bytes} in the rates and holds of message groups)"
+    return (
+        f"the queue `{queue.name}` holds {held}, and its share of `{share.limit}` is {share.allowed_bytes} bytes, "
+        f"or {SHARE_MULTIPLE}/{SHARE_MULTIPLE + 1} of what the other queues leave; consume or purge messages, or "
+        f"{remedy}"
+    )
+
+
+def fit_reason(store: QueueStore, queue: Queue, message: Message, reason: str) -> str:
+    """Returns the reason for a failure of the message, or its beginning if the queue has no space for it."""
+    if not reason:
+        return reason
+    failure = None if message.details is None else message.details.failure
+    growth = text_bytes(reason) - max(SHORT_REASON_BYTES, 0 if failure is None else text_bytes(failure.reason))
+    if growth <= 0:
+        return reason
+    if all(
+        [each.held_bytes + growth <= REASON_MULTIPLE * (each.free_bytes - growth) for each in shares_of(store, queue)]
+    ):
+        return reason
+    kept = reason[: SHORT_REASON_BYTES - len(ELLIPSIS)]
+    while text_bytes(kept + ELLIPSIS) > SHORT_REASON_BYTES:
+        kept = kept[:-1]
+    return kept + ELLIPSIS

@@ -1,0 +1,45 @@
+"""Measures the usage of the limits for all messages."""
+
+from mufakat_server.services.base.replicated.versions import GROWTH_SINCE
+
+from ..indexes.queue import Queue
+from ..storage.store import QueueStore
+
+MEMORY_LIMIT = "memory_bytes_max"
+
+
+def total_usage(store: QueueStore) -> dict[str, int]:
+    """Returns the usage of the limits for all messages, by name."""
+    in_memory = store.memory_bytes + store.dispatcher.usage.bucket_bytes
+    return {"disk_bytes_max": store.bytes, MEMORY_LIMIT: in_memory, "bytes_max": store.bytes}
+
+
+def binding_usage(store: QueueStore, version: int) -> dict[str, int]:
+    """Like `total_usage`, without the limits that follow another one, which is always reached first. An error must
+    name that one, which the user can raise. With its reserve, the memory can exceed the bytes of all messages."""
+    return {
+        name: used
+        for name, used in total_usage(store).items()
+        if not store.limits.followed(name, version) or (name == MEMORY_LIMIT and version >= GROWTH_SINCE)
+    }
+
+
+def memory_usage(store: QueueStore) -> int:
+    """Returns the memory of the messages and of the store's tables."""
+    tables_bytes = store.dedup_bytes + store.declared_bytes + store.dispatcher.lists.bytes
+    return total_usage(store)[MEMORY_LIMIT] + tables_bytes
+
+
+def forwarded_sizes(store: QueueStore, queue: Queue) -> tuple[int, int]:
+    """Returns the bytes and the memory of the queue's dead letters in its `dead_letter_queue`."""
+    return store.bytes_by_source.get((queue.name, queue.settings.dead_letter_queue), (0, 0))
+
+
+def largest_queue(store: QueueStore, limit: str) -> str | None:
+    """Returns the queue that uses most of a limit for all messages, or None. Visits all queues."""
+
+    def size(queue: Queue) -> int:
+        return queue.memory_bytes + queue.rate_bytes(store.version) if limit.startswith("memory") else queue.bytes
+
+    queue = max(store.queues.values(), key=size, default=None)
+    return queue.name if queue is not None and size(queue) else None

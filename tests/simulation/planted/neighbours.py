@@ -1,0 +1,112 @@
+"""Planted bugs that let one queue or client harm the others. `test_bad_neighbours.py` catches each."""
+
+from tests.simulation.planted import Bug
+
+_QUEUE = "services.queue.replicated"
+
+BUGS = (
+    Bug(
+        "one_queue_takes_the_whole_limit",
+        f"{_QUEUE}.admission.shares:exceeded",
+        "share.held_bytes > share.allowed_bytes",
+        "False",
+        group="queue",
+        symptom="a forgotten backlog stops every queue that is not nearly empty",
+    ),
+    Bug(
+        "backlog_has_no_room_on_disk",
+        f"{_QUEUE}.admission.shares:shares_of",
+        "room.disk_bytes",
+        "AMPLE",
+        group="queue",
+        symptom="the dead letters of one queue fill a small disk, which stops all sends",
+    ),
+    Bug(
+        "growth_has_no_reserve",
+        f"{_QUEUE}.life_cycle.expiry:use_version",
+        "store.reserving_id = store.next_id",
+        "pass",
+        group="queue",
+        symptom="a backlog that fails takes the nodes past their memory limit",
+    ),
+    Bug(
+        "guard_ignores_the_reserve",
+        "services.base.node.space.memory:MemoryGauge.capacity",
+        " - reserved_bytes",
+        "",
+        group="queue",
+        symptom="the guard admits messages into memory that earlier ones need when they fail",
+    ),
+    Bug(
+        "reasons_are_never_shortened",
+        f"{_QUEUE}.admission.shares:fit_reason",
+        "if growth <= 0:",
+        "if True:",
+        group="queue",
+        symptom="the reasons of one queue's failures stop the sends of all queues",
+    ),
+    Bug(
+        "earliest_timer_goes_first",
+        f"{_QUEUE}.indexes.timers:QueueTimers.next_due",
+        "if takes_turns:",
+        "if False:",
+        group="queue",
+        symptom="many simultaneous deadlines delay those of all other queues",
+    ),
+    Bug(
+        "consumer_waits_for_all_timers",
+        f"{_QUEUE}.machine:QueueMachine.may_have_ready",
+        "members_among(source, due)",
+        "due",
+        group="queue",
+        symptom="a take from an empty queue lasts until another queue's deadlines have run",
+    ),
+    Bug(
+        "responses_have_no_budget",
+        "services.base.node.response_budget:ResponseBudget.bytes_max",
+        "return min(",
+        "return 1 << 60 or min(",
+        group="queue",
+        symptom="consumers that do not read take a node past its memory limit",
+    ),
+    Bug(
+        "awaited_queue_is_idle",
+        "services.queue.local.waiting:WaitLists.names",
+        "*map(str, self._of_queues), ",
+        "",
+        group="queue",
+        symptom="junk queues replace a queue that has a waiting worker",
+    ),
+    Bug(
+        "each_plain_message_has_a_turn",
+        f"{_QUEUE}.delivery.group_turns:GroupTurns._offer",
+        "has_turn=has_turn",
+        "has_turn=False",
+        group="queue",
+        symptom="a message group waits for the whole backlog without groups after each of its jobs",
+    ),
+    Bug(
+        "urgent_job_takes_the_place_of_its_group",
+        f"{_QUEUE}.delivery.group_turns:GroupTurns._review",
+        "self._store.version < EQUAL_TURNS_SINCE",
+        "True",
+        group="queue",
+        symptom="a few urgent jobs keep the other jobs of their group from running",
+    ),
+    Bug(
+        "busy_group_stops_a_move",
+        f"{_QUEUE}.moves.steps:_walk",
+        "context.version < SKIPPING_SINCE",
+        "True",
+        group="queue",
+        symptom="a group that waits for a retry blocks the move of unrelated messages",
+    ),
+    Bug(
+        "purge_scans_all_queues",
+        f"{_QUEUE}.sweeps.steps:_drop",
+        "context.version < OWN_SCANS_SINCE",
+        "True",
+        group="queue",
+        symptom="the purge of a small queue takes as long as a scan of all messages",
+    ),
+)
