@@ -8,13 +8,14 @@ The exit status is 1 if a target is missed or cannot be measured.
 import argparse
 import traceback
 
-from bench.backlog import cache, drained, large, rates, table
+from bench.backlog import cache, drained, large, million, rates, table
 from bench.backlog.figures import Figures
 from bench.program import run_program
 
 PARTS = {
     "table": table.measure,
     "large": large.measure,
+    "million": million.measure,
     "cycle": rates.measure,
     "cache": cache.measure,
     "drained": drained.measure,
