@@ -301,7 +301,7 @@ spec:
                 mufakat_limit_used{group=~"lock|queue", limit!~"dead_bytes_max|idempotency_.*"}
                   or mufakat_limit_used{limit=~"fill_leases_max|pinned_.*|node_.*"}
               ) / mufakat_limit
-                unless mufakat_limit{group="queue", limit=~"(disk_|memory_)?bytes_max|memory_room_bytes"}
+                unless mufakat_limit{group="queue", limit=~"(disk_|memory_)?bytes_max|(disk|memory)_room_bytes"}
             ) > 0.9
           for: 15m
           labels: {severity: warning}
