@@ -103,6 +103,17 @@ def test_full_disk_limit_is_reported_once_with_the_largest_queue():
     ]
 
 
+def test_limit_that_follows_another_is_reported_if_its_own_usage_is_higher():
+    """Small messages reserve more memory than they have bytes."""
+    disk = {"used": 300, "value": 1_000, "when_full": "rejects"}
+    of_queue = {"disk_bytes_max": disk, "memory_bytes_max": {**disk, "used": 950, "follows": "disk_bytes_max"}}
+    limits = {"a": {"groups": {"queue": of_queue}}}
+
+    found = findings_of(dict.fromkeys(NODES, status()), {"a": elections()}, [], LOCAL, ("lock",), limits)
+
+    assert [each.what for each in found] == ["`queue` uses 950 of 1000 (limit `memory_bytes_max`)."]
+
+
 def test_small_disk_is_reported_before_the_queues_reject_sends():
     disk = {"free_bytes": 300 << 20, "total_bytes": 1 << 30, "margin_bytes": 256 << 20}
 
