@@ -20,8 +20,8 @@ class Move:
         count: the number of ready messages at the start.
         moved: the number of messages moved until now.
         state: `running`, `completed`, `cancelled` or `failed`.
-        trouble: the cause of a failure: `queue_full`, `queue_gone`, or `no_source` (`to` is None, but a message has
-            no original queue to return to).
+        trouble: the cause of a failure: `queue_full` (the target has reached a limit, or its share of the space),
+            `queue_gone`, or `no_source` (`to` is None, but a message has no original queue to return to).
         blocked: true while the move waits for a message group whose first message is in flight or delayed.
         group: the only message group that the move takes, or None.
     """

@@ -35,6 +35,8 @@ BUSY_SHARE = 3 / 4
 PINNED_BUSY_SHARE, PINNED_SHARE = 3 / 8, 1 / 2
 #: The share of the holders that are not disconnected. The pinned ones count first.
 SPARED_SHARE = 1 / 4
+#: A response above this share is *huge*. One slow client can keep it waiting, so smaller responses may pass it.
+HUGE_SHARE = 1 / 4
 #: A client has stopped reading after this many checks without progress. A pause of the node counts as one check.
 CHECK_SECONDS, STALLED_CHECKS = 0.1, 4
 
@@ -93,6 +95,8 @@ class Hold:
 
 #: The source and whether the client is pinned. The rules treat all holds of one kind alike.
 _Kind = tuple[str, bool]
+#: The waiters of one kind, and whether they are huge.
+_Line = tuple[_Kind, bool]
 
 
 class ResponseBudget:
@@ -107,8 +111,8 @@ class ResponseBudget:
         self._holds: dict[Hold, _Kind] = {}
         self._by_source = Counter[str]()
         self._pinned_bytes = 0
-        #: The waiting holds of each kind, oldest first, with the size that they need.
-        self._waiting: dict[_Kind, dict[Hold, tuple[int, asyncio.Future[None]]]] = {}
+        #: The waiting holds of each line, oldest first, with the size that they need.
+        self._waiting: dict[_Line, dict[Hold, tuple[int, asyncio.Future[None]]]] = {}
         self._is_turn_of_newest = False
         #: The position of each holder at the last check, and the number of checks since it has grown.
         self._progress: dict[Reader, tuple[int, int]] = {}
@@ -138,21 +142,22 @@ class ResponseBudget:
         return self._fits_pinned(hold, size) and self._fits(hold, size)
 
     async def wait(self, hold: Hold, size: int) -> None:
-        kind, admitted = (hold.source, hold.reader.is_pinned), asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(kind, {})[hold] = size, admitted
+        key = (hold.source, hold.reader.is_pinned), size > self.bytes_max * HUGE_SHARE
+        admitted = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(key, {})[hold] = size, admitted
         try:
             self._serve()
             await admitted
         except asyncio.CancelledError:
-            self._stop_waiting(kind, hold)
+            self._stop_waiting(key, hold)
             self.record(hold, 0)
             raise
 
-    def _stop_waiting(self, kind: _Kind, hold: Hold) -> None:
-        if kind in self._waiting:
-            self._waiting[kind].pop(hold, None)
-            if not self._waiting[kind]:
-                del self._waiting[kind]
+    def _stop_waiting(self, key: _Line, hold: Hold) -> None:
+        if key in self._waiting:
+            self._waiting[key].pop(hold, None)
+            if not self._waiting[key]:
+                del self._waiting[key]
 
     def _count(self, hold: Hold, size: int) -> None:
         if hold.size:
@@ -185,28 +190,30 @@ class ResponseBudget:
         limit = self.bytes_max * (PINNED_BUSY_SHARE if self._by_source[hold.source] > hold.size else PINNED_SHARE)
         return self._pinned_bytes <= hold.size or self._pinned_bytes - hold.size + size <= limit
 
-    def _next_waiter(self) -> tuple[Hold, _Kind] | None:
-        """Skips the pinned waiters while their share is full, because that can last long."""
+    def _next_waiter(self) -> tuple[Hold, _Line] | None:
+        """Skips the pinned waiters while their share is full, and the huge ones that do not fit. Both can last
+        long."""
         found = []
-        for kind, line in self._waiting.items():
+        for key, line in self._waiting.items():
             hold = next(reversed(line) if self._is_turn_of_newest else iter(line))
-            if self._fits_pinned(hold, line[hold][0]):
-                found.append((hold, kind))
+            size, is_huge = line[hold][0], key[1]
+            if self._fits_pinned(hold, size) and (not is_huge or self._fits(hold, size)):
+                found.append((hold, key))
         ordered = reversed(found) if self._is_turn_of_newest else found
         return min(ordered, key=lambda each: self._by_source[each[0].source], default=None)
 
     def _serve(self) -> None:
         """Admits the waiters that fit. Watches the holders if others still wait."""
         while self._waiting and (first := self._next_waiter()) is not None:
-            hold, kind = first
-            size, admitted = self._waiting[kind][hold]
+            hold, key = first
+            size, admitted = self._waiting[key][hold]
             if not admitted.cancelled():
                 if not self._fits(hold, size):
                     break
                 self._count(hold, size)
                 self._is_turn_of_newest = not self._is_turn_of_newest
                 admitted.set_result(None)
-            self._stop_waiting(kind, hold)
+            self._stop_waiting(key, hold)
         bytes_max = self.bytes_max
         self.is_scarce = bool(self._waiting) or self.used > bytes_max * PINNED_BUSY_SHARE
         if self._next_check is None and (self._waiting or self.used > bytes_max):

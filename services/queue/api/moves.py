@@ -73,7 +73,7 @@ class Move(Struct, kw_only=True):
     count: int
     moved: int
     state: MoveState
-    #: Why the move failed, if it did.
+    #: Why the move failed, if it did. After `queue_full`, a send to the target names the limit or share to raise.
     trouble: FailureReason | UnsetType = UNSET
     #: True while a running move waits for a message group whose first message is in flight or delayed.
     blocked: bool | UnsetType = UNSET

@@ -100,7 +100,8 @@ class PayloadLoader:
             # All payloads are short, so the mean is good enough, and much cheaper.
             size = min(count, queue.ready) * (queue.bytes // len(queue) + ENVELOPE_BYTES)
             return queue.name, 0, min(size, DELIVERY_BYTES_MAX)
-        if count := min(count, store.dispatcher.deliverable(queue.name)):
+        # A request can get several messages of a group, of which only the first counts as deliverable.
+        if store.dispatcher.deliverable(queue.name):
             skipped = min(self._claimed.get(queue.name, 0), AHEAD_MAX)
             for message_id in deque(
                 islice(store.messages.existing(upcoming(store.dispatcher, queue)), skipped + count), count

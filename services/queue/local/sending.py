@@ -1,6 +1,6 @@
 """Replicates the sends of clients. Rejects them while a node lacks space, and explains why the queues are full."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 
 from mufakat_server.common.clock import Moment
 from mufakat_server.services.base.api.answers import error_of
@@ -74,7 +74,7 @@ def may_lack_space(context: NodeContext, node: Replica[QueueMachine]) -> bool:
 def shortage(
     context: NodeContext,
     node: Replica[QueueMachine],
-    queues: Iterable[str] = (),
+    queues: Collection[str] = (),
     effect: str = "no message was added",
 ) -> Shortage | None:
     """Returns the rejection of new data in `queues`, or None if the nodes have space for it."""
@@ -90,11 +90,12 @@ def shortage(
         return None
     limit, store = room.memory_bytes, store_of(node)
     found = [*filter(None, map(store.queues.get, queues))]
+    is_new = any(name not in store.queues for name in queues)
     excess = node.machine.inner.footprint().data_bytes - limit
     # As at the limits for all messages, one stalled queue must not stop the nearly empty ones.
     has_reserve = all(each.bytes - each.dead_bytes <= limit // NEARLY_EMPTY_DIVISOR for each in found)
     has_failures = any(dead_letters.sizes_of(store, each)[0] > limit // NEARLY_EMPTY_DIVISOR for each in found)
-    if excess < (limit // RESERVE_DIVISOR // (2 if has_failures else 1) if has_reserve else 0):
+    if excess < (limit // RESERVE_DIVISOR // (2 if has_failures or is_new else 1) if has_reserve else 0):
         return None
     return Shortage(
         reason="quota",

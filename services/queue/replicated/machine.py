@@ -226,7 +226,7 @@ class QueueMachine:
             memory_usage(store) + self.features.schedules.bytes,
             min(limit[MEMORY_LIMIT], stored_max),
             payload_bytes=store.large_bytes + store.popped.bytes,
-            reserved_bytes=store.reserved_bytes,
+            reserved_bytes=store.reserved_bytes + max(0, store.bucket_reserve - store.dispatcher.usage.bucket_bytes),
             backlog_bytes=store.bytes,
         )
 

@@ -139,6 +139,7 @@ class Ledger:
             len(store.calendar),
             len(store.consumers),
             store.reserved_bytes,
+            {name: each.bucket_reserve for name, each in store.queues.items()},
         )
         return self.driver.state(), self.driver.machine.used(), derived, dict(store.leftovers)
 

@@ -73,7 +73,12 @@ class ReferenceQueues:
         return next((head for head in self._heads(queue) if self._is_expired(now_ms, head)), None)
 
     def used_bytes(self) -> int:
-        return sum(map(self._bytes, self.messages))
+        """The limits for all messages do not count a source, a first delivery, or a failure up to 48 bytes of its
+        reason."""
+        sent = [{**each, "source": "", "first_ms": 0, "failure": ()} for each in self.messages]
+        reasons = [each["failure"][1] for each in self.messages if each["failure"]]
+        excess = sum(max(0, len(each) * (1 if each.isascii() else 4) - 48) for each in reasons)
+        return sum(map(self._bytes, sent)) + excess
 
     def _bytes(self, message: dict[str, Any]) -> int:
         """Returns the accounted size of a message. A text that is not pure ASCII counts four bytes per character."""

@@ -102,6 +102,8 @@ def test_reserve_is_bounded_per_queue_and_in_total(queue):
     queue.version = SHARES_SINCE - 1
     fill(queue, "full")
     queue.raise_to(KNOWN)
+    for number in range(31):
+        queue(Configure(f"q{number}"))
 
     assert queue(Enqueue("largest message", b"x" * (4 * MIB - 300)))["ok"]
     counts = [fill(queue, f"q{number}")[0] for number in range(31)]

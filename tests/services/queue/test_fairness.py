@@ -178,6 +178,43 @@ def test_selective_move_skips_busy_groups_and_returns_to_each(queue, freed):
     assert run() == ("completed", [other.encode(), other.encode() + b"2"])
 
 
+@pytest.mark.parametrize("is_withdrawn", [False, True])
+def test_selective_move_keeps_the_order_of_a_group_whose_oldest_message_stays(queue, is_withdrawn):
+    """A requeued message hides the group's active one. A hold can make that one wait again behind the walk."""
+    put(queue, "q", b"requeued")
+    queue(commands.Dequeue("q"))
+    queue(commands.Enqueue("q", b"delayed", delay_ms=100, group="g"))
+    put(queue, "q", b"1", group="g")
+    put(queue, "q", b"active", b"waiting", group="other")
+    put(queue, "q", b"2", b"3", group="g")
+    mark = parse_mark(mark_of(queue.machine.store))
+    queue(commands.Nack(1, unseen=True))
+    queue.advance(200)
+    move_id = int(queue(Move("q", "to", 0, 5, as_of=mark))["move_id"])
+    go_on(queue, move_id, 2)
+    if is_withdrawn:
+        queue(commands.Dequeue("q"))
+        queue(commands.ConfigureGroup("q", "g", paused=True))
+        assert not queue(commands.Dequeue("q"))["messages"]
+
+    while go_on(queue, move_id, 1)[0] == "running":
+        queue = queue.restored()
+
+    assert [each for each in ready(queue, "to") if each.isdigit()] == [b"1", b"2", b"3"]
+
+
+def test_move_waits_for_a_running_job_of_a_group_that_has_become_ordered(queue):
+    queue(commands.Configure("q", group_concurrency=2))
+    put(queue, "q", b"1", b"2", b"3", group="g")
+    queue(commands.Dequeue("q"))
+    queue(commands.Configure("q", group_concurrency=1))
+    move_id = int(queue(Move("q", "to", 0, 5))["move_id"])
+
+    assert go_on(queue, move_id) == ("running", 0, None)
+    queue(commands.Ack(1))
+    assert (go_on(queue, move_id), ready(queue, "to")) == (("completed", 2, None), [b"2", b"3"])
+
+
 def test_awaited_queue_is_not_idle_for_an_hour(queue):
     queue.machine.limits.set([("queues_max", 1)])
     queue(commands.Configure("q"))

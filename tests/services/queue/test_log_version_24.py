@@ -71,7 +71,7 @@ def test_stored_entries_and_snapshot_give_the_same_state():
         "x" * 45 + "...",
     )
     assert inner.features.sweeps.running[1].ids == [1_008, 1_009]
-    assert inner.used()["memory_bytes_max"] == 486_338
+    assert inner.used()["memory_bytes_max"] == 487_849
     assert [restored(Pop("mixed"))["item"] for _ in range(5)] == [b'"urgent"', b'"old"', b'"a"', b'"b"', b'""']
 
 

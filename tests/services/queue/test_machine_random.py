@@ -51,11 +51,11 @@ def assert_balanced(driver: Driver, queue: str) -> None:
         ended = counters.acknowledged + counters.expired + counters.dead_dropped + counters.purged + counters.moved
         assert counters.enqueued == len(held) + ended
     store = driver.machine.store
-    found = [each for _, each in store.messages.items() if each.details and each.state != State.DEAD]
-    assert store.by_source == dict(Counter((m.details.source, m.queue) for m in found if m.details.source))
+    found = [(id, each) for id, each in store.messages.items() if each.details and each.state != State.DEAD]
+    assert store.by_source == dict(Counter((m.details.source, m.queue) for _, m in found if m.details.source))
     for pair, sizes in store.bytes_by_source.items():
-        there = [m for m in found if (m.details.source, m.queue) == pair]
-        assert sizes == (sum(m.counted_bytes for m in there), sum(m.large_bytes for m in there))
+        there = [(id, m) for id, m in found if (m.details.source, m.queue) == pair]
+        assert sizes == (sum(m.counted_bytes for _, m in there), sum(store.memory_of(*each) for each in there))
     assert store.bytes_by_source.keys() == store.by_source.keys()
 
 

@@ -40,6 +40,10 @@ def reject(number):
     return Reject(number, reason=reason(number))
 
 
+def hold(number):
+    return Nack(number, reason=reason(number), delay_ms=HOUR_MS, hold="group")
+
+
 def snooze(number):
     return Nack(number, delay_ms=HOUR_MS, unseen=True, snooze=True, reason=reason(number))
 
@@ -61,6 +65,7 @@ HISTORIES = {
     "dead": ({}, {}, (take, reject), State.DEAD),
     "dead by timeouts": ({}, {"max_deliveries": 1}, (take, WAIT), State.DEAD),
     "forwarded": ({}, {"dead_letter_queue": "failed"}, (take, reject), State.READY),
+    "holding its group": ({"group": "g%d", "ttl_ms": 99 * HOUR_MS}, {}, (receive, hold), State.DELAYED),
     "dead in a group": ({"group": "g%d"}, {}, (take, reject), State.DEAD),
     "retrying with all fields": (
         {"group": "g%d", "dedup_id": "d%d", "until_done": True, "headers": b'{"n":%d}'},
@@ -125,7 +130,7 @@ def test_count_of_a_new_message_covers_all_its_later_states(history, count):
     store = restored.machine.inner.store
     print(f"{history}: counted {admitted // count}, allocated {running // count} and {after_restart // count}")
     assert [each.state for _, each in store.messages.items()] == [state] * count
-    assert store.memory_bytes == admitted >= max(running, after_restart)
+    assert restored.machine.used()["memory_bytes_max"] == admitted >= max(running, after_restart)
     # The guard takes this much for allocated, and does not keep it free.
     assert count * GROWTH_BYTES - store.reserved_bytes <= running - count * 200
 

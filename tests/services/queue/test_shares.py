@@ -1,5 +1,7 @@
 """Tests that a queue gets only its share of each limit for all messages, and that it can always drain."""
 
+from functools import partial
+from itertools import count
 from random import Random
 
 import pytest
@@ -8,6 +10,7 @@ from mufakat_server.services.base.replicated.limits import SetLimits, text_bytes
 from mufakat_server.services.base.replicated.room import AMPLE, Room
 from mufakat_server.services.base.replicated.versions import SHARES_SINCE
 from mufakat_server.services.queue.replicated.model.commands import (
+    Ack,
     AckThen,
     Configure,
     Dequeue,
@@ -16,6 +19,7 @@ from mufakat_server.services.queue.replicated.model.commands import (
     Nack,
     Redrive,
     Reject,
+    rows_of,
 )
 from mufakat_server.services.queue.replicated.model.limits import SHORT_REASON_BYTES
 from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule
@@ -30,10 +34,10 @@ ROW = ("q", PAYLOAD, 0, 0, 0)
 
 def fill(queue, name, payload=PAYLOAD):
     """Sends until a message is rejected. Returns the number of accepted messages, and the error."""
-    count = 0
+    accepted = 0
     while (result := queue(Enqueue(name, payload)))["ok"]:
-        count += 1
-    return count, result
+        accepted += 1
+    return accepted, result
 
 
 def take(queue, name="q"):
@@ -137,6 +141,43 @@ def test_failures_leave_a_seventeenth_of_the_memory(queue, seed):
     assert 0 < len(short) < len(kept)
     for id in short:
         assert text_bytes(kept[id]) == SHORT_REASON_BYTES and reasons[id].startswith(kept[id].removesuffix("..."))
+
+
+@pytest.mark.parametrize("limit", ["disk_bytes_max", "memory_bytes_max"])
+@pytest.mark.parametrize("end", [partial(Nack, delay_ms=60_000, hold="group"), partial(Reject, reason="x" * 48)])
+def test_holds_and_failures_of_a_backlog_add_nothing_to_its_usage(queue, limit, end):
+    queue.machine.limits.set([(limit, LIMIT // 10)])
+    queue(Configure("q", dead_letter_queue="f" * 200))
+    for number in count():
+        if not queue(EnqueueBatch(*rows_of([Enqueue("q", b"1", group=f"{number}{each}") for each in "ab"])))["ok"]:
+            break
+    admitted = queue.machine.used()[limit]
+
+    while messages := queue(Dequeue("q", consumer="c" * 200, node="n"))["messages"]:
+        assert queue(end(int(messages[0]["msg_id"])))["ok"]
+
+    assert [each.machine.used()[limit] for each in (queue, queue.restored())] == [admitted] * 2
+
+
+def test_deduplication_ids_count_towards_the_share_of_a_small_node(queue):
+    queue.machine.limits.room = Room(LIMIT // 30, AMPLE)
+    for number in range(2_000):
+        if not (result := queue(Enqueue("q", b"1", dedup_id=str(number))))["ok"]:
+            break
+        queue(Ack(take(queue)))
+
+    assert (result["share_of"], "`dedup_window`" in result["detail"]) == ("memory_room_bytes", True)
+    assert queue(Enqueue("other", b"1"))["ok"]
+
+
+def test_new_queues_leave_half_of_the_reserve_to_existing_ones(queue):
+    queue.machine.limits.set([("disk_bytes_max", LIMIT)])
+    queue(Configure("existing"))
+    names, payload = map(str, count()), b"x" * 100_000
+    while queue(Enqueue(next(names), payload))["ok"]:
+        pass
+
+    assert queue(Enqueue("existing", payload))["ok"]
 
 
 async def test_error_names_the_limit_and_the_largest_queue(served):

@@ -65,7 +65,7 @@ async def request(host: str, port: int, way: str, name: str, *, count: int = 1, 
         writer.write(_HANDSHAKE)
         await reader.readuntil(b"\r\n\r\n")
     build = {"redis": _redis, "sqs": _sqs, "stream": _frame}.get(protocol)
-    key = key if operation == "keyed-deq" else ""
+    key = key if operation.startswith("keyed-") else ""
     writer.write(build(operation, name, count, key) if build else _http(protocol, operation, name, count, key))
     return RawClient(reader, writer)
 
@@ -85,6 +85,7 @@ def without_budget() -> Iterator[None]:
 def _operation(operation: str, name: str, count: int) -> tuple[str, dict[str, Any]]:
     return {
         "deq": ("queue.deq", {"queue": name, "max": count}),
+        "several": ("queue.deq", {"queue": name, "max": count, "several_per_group": True}),
         "pop": ("queue.pop", {"queue": name}),
         "peek": ("queue.peek", {"queue": name, "limit": count}),
         "consume": ("queue.consume", {"queue": name}),

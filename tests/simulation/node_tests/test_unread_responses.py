@@ -125,6 +125,34 @@ def test_the_crowd_exceeds_the_bound_without_the_budget(site):
     assert site.peak > CROWD * SIZE > 2 * BOUND
 
 
+def test_small_reads_pass_a_huge_one_that_waits_for_a_slow_client(site):
+    async def story():
+        await site.fill("huge", 0, 5_000_000)
+        await site.fill("page", 0, 100_000)
+        slow = asyncio.create_task((await site.ask("redis get", "huge")).read(5_000_000, 100_000))
+        await asyncio.sleep(0.2)
+        await site.ask("redis get", "huge")
+        await asyncio.sleep(0.2)
+
+        assert site.budget.waiting == 1
+        assert await site.seconds_to_read("http get", "page", 100_000) < 0.05
+        slow.cancel()
+
+    site.run(story)
+
+
+def test_dequeue_with_a_key_expects_several_messages_of_a_group(site):
+    async def story():
+        for name in map(str, range(CROWD)):
+            await site.mk.queue(name).send_many([FILLER * (SIZE // 10)] * 10, group="g")
+        await asyncio.gather(*(site.ask("http keyed-several", str(name), count=10) for name in range(CROWD)))
+        await asyncio.sleep(1)
+
+    site.run(story)
+
+    assert SIZE < site.peak <= BOUND
+
+
 def test_a_worker_starts_large_jobs_beside_stalled_consumers(monkeypatch):
     async def story():
         now, delays = asyncio.get_running_loop().time, []

@@ -20,6 +20,7 @@ from mufakat_server.services.base.replicated.versions import (
     GROWTH_SINCE,
     HASHED_IDS_SINCE,
     MAKING_ROOM_SINCE,
+    SHARES_SINCE,
 )
 
 from ..delivery.views import exception_bytes
@@ -161,7 +162,7 @@ class Capacity:
         store, limit = self._store, self._limit
         growth = count * MESSAGE_OVERHEAD_BYTES + size
         reserve = count * GROWTH_BYTES if store.version >= GROWTH_SINCE else 0
-        memory = store.memory_bytes + store.dispatcher.usage.bucket_bytes + growth + reserve
+        memory = store.memory_bytes + store.dispatcher.usage.bucket_bytes + store.bucket_reserve + growth + reserve
         lowest = min(limit["bytes_max"], limit["disk_bytes_max"])
         if store.version < DISK_LIMIT_SINCE:
             fits = store.bytes + growth <= min(lowest, limit[MEMORY_LIMIT])
@@ -191,6 +192,7 @@ class Capacity:
     def _fits_reserve(self, wanted: Wanted, used: int, added: int, limit_name: str) -> bool:
         """Returns True if the reserve above a limit has room, and all queues that grow are nearly empty."""
         store, limit, has_failures = self._store, self._limit[limit_name], False
+        is_new = store.version >= SHARES_SINCE and not wanted.keys() <= store.queues.keys()
         nearly_empty_bytes, own_bytes = min(limit // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES), 0
         for name, (count, size) in wanted.items():
             queue = store.queues.get(name)
@@ -201,8 +203,8 @@ class Capacity:
                 own_bytes += queue.bytes + rate_bytes
                 has_failures |= dead_letters.sizes_of(store, queue)[0] > nearly_empty_bytes
         reserve = min(max(limit // RESERVE_DIVISOR, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
-        if has_failures and store.version >= DEAD_KEPT_SINCE:
-            # A queue whose messages all fail stays nearly empty. It must leave room for the healthy queues.
+        if is_new or (has_failures and store.version >= DEAD_KEPT_SINCE):
+            # New queues, and one whose messages all fail, are nearly empty. They must leave room for healthy queues.
             reserve //= 2
         # The reserve only makes up for space that other queues have taken.
         return used + added <= limit + reserve and own_bytes + added <= limit

@@ -51,13 +51,13 @@ def shares_of(store: QueueStore, queue: Queue) -> list[Share]:
     if store.version < SHARES_SINCE:
         return []
     size, memory = forwarded_sizes(store, queue)
-    size, memory = size + queue.bytes, memory + queue.memory_bytes + queue.rate_bytes(store.version)
+    size, memory = size + queue.bytes, memory + queue.memory_usage(store.version)
     rows = [
         (name, store.limits.in_force[name], memory if name == MEMORY_LIMIT else size, used)
         for name, used in binding_usage(store, store.version).items()
     ]
     if (room := store.limits.room) is not None:
-        rows.append((MEMORY_ROOM, room.memory_bytes, memory, memory_usage(store)))
+        rows.append((MEMORY_ROOM, room.memory_bytes, memory + queue.window_bytes, memory_usage(store)))
         rows.append((DISK_ROOM, room.disk_bytes, size, store.bytes))
     return [Share(name, limit, held, limit - used) for name, limit, held, used in rows if limit != AMPLE]
 
@@ -85,6 +85,8 @@ def describe_excess(store: QueueStore, queue: Queue, share: Share) -> str:
         held += f" ({dead_bytes} in dead letters)"
     if is_memory and (rate_bytes := queue.rate_bytes(store.version)):
         held += f" ({rate_bytes} in the rates and holds of message groups)"
+    if share.limit == MEMORY_ROOM and queue.window_bytes:
+        held += f" ({queue.window_bytes} in deduplication ids, which stay for its `dedup_window`)"
     return (
         f"the queue `{queue.name}` holds {held}, and its share of `{share.limit}` is {share.allowed_bytes} bytes, "
         f"or {SHARE_MULTIPLE}/{SHARE_MULTIPLE + 1} of what the other queues leave; consume or purge messages, or "

@@ -10,8 +10,8 @@ MEMORY_LIMIT = "memory_bytes_max"
 
 def total_usage(store: QueueStore) -> dict[str, int]:
     """Returns the usage of the limits for all messages, by name."""
-    in_memory = store.memory_bytes + store.dispatcher.usage.bucket_bytes
-    return {"disk_bytes_max": store.bytes, MEMORY_LIMIT: in_memory, "bytes_max": store.bytes}
+    size, buckets = store.bytes - store.history_bytes, max(store.dispatcher.usage.bucket_bytes, store.bucket_reserve)
+    return {"disk_bytes_max": size, MEMORY_LIMIT: store.memory_bytes + buckets, "bytes_max": size}
 
 
 def binding_usage(store: QueueStore, version: int) -> dict[str, int]:
@@ -39,7 +39,7 @@ def largest_queue(store: QueueStore, limit: str) -> str | None:
     """Returns the queue that uses most of a limit for all messages, or None. Visits all queues."""
 
     def size(queue: Queue) -> int:
-        return queue.memory_bytes + queue.rate_bytes(store.version) if limit.startswith("memory") else queue.bytes
+        return queue.memory_usage(store.version) if limit.startswith("memory") else queue.bytes
 
     queue = max(store.queues.values(), key=size, default=None)
     return queue.name if queue is not None and size(queue) else None

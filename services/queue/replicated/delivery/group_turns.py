@@ -21,7 +21,7 @@ A change only notes its group. `activate` visits the noted groups after the comm
 from itertools import islice
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, EQUAL_TURNS_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, EQUAL_TURNS_SINCE, SKIPPING_SINCE
 
 from ..indexes.message_groups import POSITIONS, MessageGroup, MessageGroups
 from ..indexes.queue import Queue
@@ -132,6 +132,8 @@ class GroupTurns:
                 self.withdraw(queue, message_id, active)
             else:
                 groups.park(name, group, active.priority)
+                if queue.drain is not None:
+                    queue.drain.note_withdrawn(message_id, active)
         elif has_passed:
             groups.passed.add(group.active)
 
@@ -146,6 +148,8 @@ class GroupTurns:
     def withdraw(self, queue: Queue, message_id: int, active: Message) -> None:
         """Makes an active or parked message wait in its group again. The group loses its turn."""
         self.on_changed(queue, active.group, message_id, active, active)
+        if queue.drain is not None and self._store.version >= SKIPPING_SINCE:
+            queue.drain.note_withdrawn(message_id, active)
         if queue.settings.message_ttl_ms:
             self._store.changed_queues[queue] = None
 

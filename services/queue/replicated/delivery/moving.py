@@ -3,11 +3,12 @@
 from collections.abc import Iterator
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import SKIPPING_SINCE
 
 from ..indexes.queue import Queue
 from ..model.messages import READY, Found, Message
 from .dispatcher import Dispatcher
-from .group_turns import is_parked
+from .group_turns import groups_of, is_parked
 
 
 def heads(dispatcher: Dispatcher, queue: Queue) -> Iterator[Found]:
@@ -27,7 +28,10 @@ def maybe_withdraw(dispatcher: Dispatcher, queue: Queue, message_id: int, head: 
     if is_parked(queue, message_id, head):
         must_wait = first_of_group(dispatcher, queue, head.group) != (message_id, head)
     else:
-        must_wait = group.active == head.position(message_id) and turns.rival_of(queue, head.group) is not None
+        # A group whose concurrency was lowered to 1 can have an active message beside a running one.
+        is_busy = dispatcher.store.version >= SKIPPING_SINCE and first_of_group(dispatcher, queue, head.group) is None
+        is_active = group.active == head.position(message_id)
+        must_wait = is_active and (is_busy or turns.rival_of(queue, head.group) is not None)
     if must_wait:
         turns.withdraw(queue, message_id, head)
     return must_wait
@@ -65,6 +69,13 @@ def first_unless_blocked(dispatcher: Dispatcher, queue: Queue, name: str) -> int
     first_id = groups.id_at(next(groups.positions(name)))
     is_busy = groups.in_progress(name) or dispatcher.store.messages[first_id].state != READY
     return None if is_busy and dispatcher.limiter.is_ordered(queue, name) else first_id
+
+
+def active_before(queue: Queue, message_id: int, message: Message) -> int:
+    """Returns the id of the active message of this message's group if that has a lower position, or else 0."""
+    groups = groups_of(queue)
+    group = groups.ready_of(message.group)
+    return groups.id_at(group.active) if group and 0 < group.active < message.position(message_id) else 0
 
 
 def has_held_up(dispatcher: Dispatcher, queue: Queue) -> bool:

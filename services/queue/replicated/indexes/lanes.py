@@ -195,7 +195,9 @@ class Lanes:
             if (returned := lane.returned.first()) is not None:
                 yield returned
             if both or returned is None:
-                yield from filter(None, (each.head(messages.__contains__) for each in lane.in_order()))
+                for each in lane.in_order() if lane.turn_count else (lane.fresh,):
+                    if first := each.head(messages.__contains__):
+                        yield first
 
     def take_parts(self) -> list[object]:
         """Removes all ids. Returns the old data in small parts, for the caller to free gradually."""

@@ -64,15 +64,18 @@ class Drain(Protocol):
     def note_waiting(self, group: str, first_position: int) -> None:
         """Called for a changed message group with held-up messages, in a queue with limits."""
 
+    def note_withdrawn(self, message_id: int, message: Message) -> None:
+        """Called if the active message of a group begins to wait again."""
+
     def goes_first(self, queue: Queue, message_id: int, message: Message) -> bool:
         """Returns True if the message must go to the front of its lane when its group offers it."""
 
 
 class Queue:
     __slots__ = (
-        "by_group", "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_memory_bytes", "dedup", "delayed",
-        "drain", "due_ms", "empty_since_ms", "groups", "held_up", "in_flight", "lanes", "memory_bytes", "name",
-        "ready", "running", "scopes", "settings", "snoozes", "turn", "watchers",
+        "bucket_reserve", "by_group", "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_memory_bytes",
+        "dedup", "delayed", "drain", "due_ms", "empty_since_ms", "groups", "held_up", "in_flight", "lanes",
+        "memory_bytes", "name", "ready", "running", "scopes", "settings", "snoozes", "turn", "watchers",
     )  # fmt: skip
 
     def __init__(
@@ -107,6 +110,8 @@ class Queue:
         #: The same two sizes as the memory limit counts them (`QueueStore.memory_of`). The store keeps all four.
         self.memory_bytes = 0
         self.dead_memory_bytes = 0
+        #: This queue's part of `QueueStore.bucket_reserve`.
+        self.bucket_reserve = 0
         #: The time of the next cleanup of this queue, such as removing expired messages. 0 means never.
         self.due_ms = 0
         #: The time at which the queue became empty, or a later time from `KeepQueues`. Meaningless while it has
@@ -138,6 +143,10 @@ class Queue:
     def rate_bytes(self, version: int) -> int:
         """Returns the size of the rates and holds of its message groups, which counts like that of its messages."""
         return 0 if self.scopes is None or version < OWN_BUCKETS_SINCE else self.scopes.group_bucket_bytes
+
+    def memory_usage(self, version: int) -> int:
+        """Returns the queue's part of `memory_bytes_max`."""
+        return self.memory_bytes + max(self.rate_bytes(version), self.bucket_reserve)
 
     def exceeded_limit(self, count: int, size: int, version: int) -> Limit | None:
         """Returns the limit that `count` more messages with `size` payload bytes would exceed, or None."""

@@ -32,8 +32,7 @@ class NewMessages:
         self._messages = messages
         self._version = context.version
         self._details = [details_of(new, context.version) for new in messages]
-        #: For each message, the bytes that its optional fields count towards the limits.
-        self._details_bytes = [0 if each is None else each.sizes()[0] for each in self._details]
+        self._sizes = [(0, 0, 0, 0) if each is None else each.sizes() for each in self._details]
         #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `admit`.
         self._firsts: list[int | None] = [None] * len(messages)
         self._has_dedup_ids = any([new.dedup_id for new in messages])
@@ -44,7 +43,7 @@ class NewMessages:
         wanted: dict[str, tuple[int, int]] = {}
         window_ids: dict[str, list[str]] = {}
         large_bytes = 0
-        for index, (new, details_bytes) in enumerate(zip(self._messages, self._details_bytes, strict=True)):
+        for index, (new, sizes) in enumerate(zip(self._messages, self._sizes, strict=True)):
             name, dedup_id = new.queue, new.dedup_id
             if dedup_id:
                 first = self._firsts[index] = first_with(store, name, dedup_id, done_id)
@@ -54,7 +53,7 @@ class NewMessages:
                     window_ids.setdefault(name, []).append(dedup_id)
             count, size = wanted.get(name, (0, 0))
             length = len(new.payload)
-            wanted[name] = (count + 1, size + length + details_bytes)
+            wanted[name] = (count + 1, size + length + sizes[0])
             if length >= LARGE_PAYLOAD_BYTES:
                 large_bytes += length
         if not wanted:
@@ -98,7 +97,7 @@ class NewMessages:
                     store.queue(name),
                     [self._messages[index] for index in each],
                     [self._details[index] for index in each],
-                    sum([self._details_bytes[index] for index in each]),
+                    [self._sizes[index] for index in each],
                 ),
             )
         return ids

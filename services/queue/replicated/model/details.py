@@ -16,6 +16,7 @@ from msgspec.structs import asdict
 from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .limits import (
+    BUCKET_OVERHEAD_BYTES,
     DEDUP_ID_OVERHEAD_BYTES,
     DETAILS_OVERHEAD_BYTES,
     FAILURE_BYTES_MIN,
@@ -111,10 +112,13 @@ class Details(msgspec.Struct, frozen=True, gc=False):
         """The bytes that these details add to the message's size, as counted for the byte limits."""
         return self.sizes()[0]
 
-    def sizes(self) -> tuple[int, int, int]:
-        """Returns `counted_bytes`; its *history*, which was added after the send and which `GROWTH_BYTES` covers; and
-        a lower bound for the part of `GROWTH_BYTES` that is allocated."""
-        size = GROUP_OVERHEAD_BYTES + text_bytes(self.group) if self.group else 0
+    def sizes(self) -> tuple[int, int, int, int]:
+        """Returns `counted_bytes`; its *history*, which was added after the send and which `GROWTH_BYTES` covers; a
+        lower bound for the part of `GROWTH_BYTES` that is allocated; and the size of a bucket for the group."""
+        size = bucket = 0
+        if self.group:
+            name_bytes = text_bytes(self.group)
+            size, bucket = GROUP_OVERHEAD_BYTES + name_bytes, BUCKET_OVERHEAD_BYTES + name_bytes
         history, grown = text_bytes(self.source) if self.source else 0, STAMP_BYTES_MIN if self.stamp else 0
         if self.headers:
             size += DETAILS_OVERHEAD_BYTES + len(self.headers)
@@ -127,7 +131,7 @@ class Details(msgspec.Struct, frozen=True, gc=False):
             excess = reason_bytes - SHORT_REASON_BYTES if reason_bytes > SHORT_REASON_BYTES else 0
             size, grown = size + excess, grown + FAILURE_BYTES_MIN
             history += text_bytes(failure.consumer) + reason_bytes - excess
-        return size + history, history, grown
+        return size + history, history, grown, bucket
 
 
 #: By field name, in the order of snapshots.

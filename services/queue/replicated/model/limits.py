@@ -38,7 +38,8 @@ LARGE_PAYLOAD_BYTES = 512
 #: divided by `RESERVE_DIVISOR`, within these bounds. The lower bound has room for the largest request.
 RESERVE_DIVISOR, RESERVE_BYTES_MIN, RESERVE_BYTES_MAX = 16, 8 << 20, 64 << 20
 #: A queue is *nearly empty* while its messages, without dead letters, take at most `NEARLY_EMPTY_BYTES`, and at
-#: most the limit divided by `NEARLY_EMPTY_DIVISOR`. If its dead letters take more, it gets only half of the reserve.
+#: most the limit divided by `NEARLY_EMPTY_DIVISOR`. If its dead letters take more, or if it is new, it gets only half
+#: of the reserve.
 NEARLY_EMPTY_BYTES, NEARLY_EMPTY_DIVISOR = 1 << 20, 64
 #: A queue may grow only while it holds at most this multiple of the space that is free. So a lone queue gets eight
 #: ninths of a limit. The reasons of its failures may take about half of the rest.
@@ -62,7 +63,7 @@ LIMITS = (
         "memory_bytes_max", 1 << 30, 1 << 20, 1 << 40,
         "The part of those bytes that stays in memory: all except the payloads of 512 bytes or more. Also a reserve "
         f"of {GROWTH_BYTES} for each message's delays and failures, and 300 for each message group with a hold, or "
-        "with a recent delivery under a rate.",
+        "with a recent delivery under a rate. Each message with a group reserves those 300 too.",
         since=DISK_LIMIT_SINCE, split_from="bytes_max",
     ),
     Limit(

@@ -74,6 +74,10 @@ class MoveScope(Struct):
         if self.waiting_groups is not None and first_position < self.before_id and group not in self.waiting_groups:
             self.waiting_groups.add(group)
 
+    def note_withdrawn(self, message_id: int, message: Message) -> None:
+        if self.includes(message_id, message):
+            self.walk = self.walk._replace(position=min(self.walk.position, message.position(message_id) - 1))
+
     def rows(self, groups_max: int) -> list[list[Any]]:
         """Returns the fields for a snapshot, once for each `groups_max` of the `waiting_groups`."""
         first = self.before_id, self.began_ms, self.ready, self.group

@@ -128,7 +128,8 @@ def _walk(
                 if visited[1].group not in scope.skipped:
                     scope.skipped.add(visited[1].group)
                 break
-            move, count_max = transfer(store, context, queue, move, head), count_max - 1
+            move = transfer(store, context, queue, move, head, is_next=context.version >= SKIPPING_SINCE)
+            count_max -= 1
         _advance(scope, after)
     # In a move that is not selective, a message can return from its consumer to a place that the walk has passed.
     _advance(scope, stretch.end or (Walk(scope.before_id, scope.before_id) if scope.skipped else Walk()))

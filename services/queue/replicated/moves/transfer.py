@@ -19,11 +19,14 @@ from ..storage.store import QueueStore
 from .state import FailureReason, MoveRecord
 
 
-def transfer(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord, head: Found) -> MoveRecord:
-    """Moves one message and returns the updated move. An expired message ends, as in a dequeue."""
+def transfer(
+    store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord, head: Found, *, is_next: bool = False
+) -> MoveRecord:
+    """Moves one message and returns the updated move. An expired message ends, as in a dequeue. `is_next` means
+    that the caller has checked the order of its message group."""
     context.spend(1)
     message_id, message = head
-    if moving.maybe_withdraw(store.dispatcher, queue, message_id, message):
+    if not is_next and moving.maybe_withdraw(store.dispatcher, queue, message_id, message):
         return move
     if store.is_expired(queue, message):
         transitions.expire(store, context, queue, message_id, message)

@@ -1,8 +1,9 @@
 """Finds the messages of a move that are not at the front of their queue. Only reads the state.
 
 The *walk* visits the waiting messages of all message groups by position, and then all messages by id. Both orders
-are the same on every replica, which is not true for the lanes. If a group's first message is in the scope, it goes
-before the visited one. So each group keeps its order, although the walk does not visit its active message in turn.
+are the same on every replica, which is not true for the lanes. The walk does not visit a group's active message
+in turn. So that message, or the group's first one, goes before the visited one. If an active message begins to wait
+again, the walk goes back to it.
 
 The walk skips the rest of a blocked group. It then waits at its end, and begins again when such a group may be free.
 """
@@ -81,7 +82,10 @@ def _next_in_order(store: QueueStore, queue: Queue, scope: MoveScope, visited: F
         return visited
     if (first_id := moving.first_unless_blocked(store.dispatcher, queue, group)) is None:
         return None
-    return included(store, queue, scope, first_id) or visited
+    if first := included(store, queue, scope, first_id):
+        return first
+    active_id = moving.active_before(queue, *visited) if store.version >= SKIPPING_SINCE else 0
+    return included(store, queue, scope, active_id) or visited
 
 
 def is_blocked(store: QueueStore, queue: Queue, scope: MoveScope) -> bool:

@@ -119,10 +119,12 @@ class Restorer:
 
     def _enter_groups(self, queue: Queue) -> None:
         """Moves the message groups that were collected in `_groups` into the queue."""
-        groups = self._groups[queue.name]
+        groups, reserving_id = self._groups[queue.name], self._store.reserving_id
         while groups:
             (group, priority), (details, ids) = groups.popitem()
-            self._store.count_bytes(queue, details.counted_bytes * len(ids), 0, 0)
+            size, _, _, bucket_bytes = details.sizes()
+            self._store.count_bytes(queue, size * len(ids), 0, 0)
+            self._store.reserve_buckets(queue, bucket_bytes * sum([each >= reserving_id for each in ids]))
             self.delivery.add_to_group(queue, group, priority, ids)
 
 

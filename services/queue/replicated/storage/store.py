@@ -69,6 +69,11 @@ class QueueStore:
         self.large_bytes = 0
         #: Sum of `memory_of` over all messages, and an upper bound for the part of it that is not allocated yet.
         self.memory_bytes = self.reserved_bytes = 0
+        #: The part of `bytes` that messages with a reserve have gained since their send. The limits for all messages
+        #: do not count it, because nothing can refuse it.
+        self.history_bytes = 0
+        #: The size of a bucket for each message that has a reserve and a group. A hold or a rate can create one.
+        self.bucket_reserve = 0
         #: The first id for which `GROWTH_BYTES` are reserved. A reserve for older messages could fill the group at
         #: its upgrade.
         self.reserving_id = NO_RESERVE
@@ -120,7 +125,7 @@ class QueueStore:
     def memory_of(self, message_id: int, message: Message) -> int:
         """Returns the size of a message for `memory_bytes_max`. With a reserve, only a long reason can raise it."""
         length = len(message.payload)
-        size, history, _ = (0, 0, 0) if message.details is None else message.details.sizes()
+        size, history, _, _ = (0, 0, 0, 0) if message.details is None else message.details.sizes()
         size += MESSAGE_OVERHEAD_BYTES + (0 if length >= LARGE_PAYLOAD_BYTES else length)
         return size if message_id < self.reserving_id else size + GROWTH_BYTES - history
 
@@ -136,13 +141,21 @@ class QueueStore:
         self.large_bytes += large_bytes
         self.reserved_bytes += reserving * GROWTH_BYTES
 
+    def reserve_buckets(self, queue: Queue, size: int) -> None:
+        self.bucket_reserve += size
+        queue.bucket_reserve += size
+
     def _count_details(self, queue: Queue | None, message_id: int, details: Details, change: int) -> None:
         """Adds the details of a message to the counts, or subtracts them. `change` is 1 or -1."""
-        size, history, grown = details.sizes()
+        size, history, grown, bucket = details.sizes()
         memory_bytes = size
         if message_id >= self.reserving_id:
             memory_bytes -= history
             self.reserved_bytes -= change * grown
+            self.history_bytes += change * history
+            self.bucket_reserve += change * bucket
+            if queue is not None:
+                queue.bucket_reserve += change * bucket
         self.bytes += change * size
         self.memory_bytes += change * memory_bytes
         if queue is not None:
@@ -216,11 +229,11 @@ class QueueStore:
         queue: Queue,
         new: Sequence[Enqueue],
         details: Sequence[Details | None] = (),
-        details_bytes: int = 0,
+        sizes: Sequence[tuple[int, int, int, int]] = (),
     ) -> range:
         """Adds several new messages to a queue and returns their ids.
 
-        `details` is empty or has one item per message, and `details_bytes` is their total `counted_bytes`. The
+        `details` is empty or has one item per message, and so has `sizes`, which are their `Details.sizes`. The
         caller must have reserved the `dedup_id`s of the messages.
         """
         now_ms, name = context.time_ms, queue.name
@@ -234,11 +247,13 @@ class QueueStore:
         self.messages.put_run(ids, messages)
         queue.enter_new(ids, messages)
         lengths = [len(message.payload) for message in messages]
-        size = len(ids) * MESSAGE_OVERHEAD_BYTES + sum(lengths) + details_bytes
+        size = len(ids) * MESSAGE_OVERHEAD_BYTES + sum(lengths) + sum([each[0] for each in sizes])
         large_bytes = sum([each for each in lengths if each >= LARGE_PAYLOAD_BYTES])
         if size and not queue.bytes:
             self._end_emptiness(context, queue)
         self.count_bytes(queue, size, large_bytes, len(ids) if ids.start >= self.reserving_id else 0)
+        if sizes and ids.start >= self.reserving_id:
+            self.reserve_buckets(queue, sum([each[3] for each in sizes]))
         queue.counters.enqueued += len(ids)
         if ids and context.version >= MARKS_SINCE:
             queue.counters.last_arrival = self.next_id + self.last_stamp
