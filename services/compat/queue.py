@@ -83,6 +83,7 @@ STORE = Conversion(
         "version",
     ),
     unused=(
+        "bucket_reserve",
         "by_source",
         "bytes_by_source",
         "consumers",
@@ -90,6 +91,7 @@ STORE = Conversion(
         "dedup_bytes",
         "garbage",
         "has_more_idle",
+        "history_bytes",
         "label_bytes",
         "last_stamp",
         "leftovers",
@@ -116,6 +118,7 @@ QUEUE = Conversion(
     ),
     replaced=("empty_since_ms", "name"),
     unused=(
+        "bucket_reserve",
         "by_group",
         "dedup",
         "drain",

@@ -22,12 +22,13 @@ async def test_every_limit_is_reported_everywhere(other, node):
             assert f"`{name}`" in MANUAL.read_text("utf-8")
             assert f'mufakat_limit{{group="{group}",limit="{name}"}}' in metrics
             assert (f'mufakat_limit_used{{group="{group}",limit="{name}"}}' in metrics) is (limit["used"] is not None)
-            limit["used"] = limit["value"]
+            followed = limits.get(limit.get("follows"), limit)
+            limit["used"] = followed["used"] = limit["value"]
             found = findings_of({}, {}, [], [], [], {"a": response, "b": response})
             # A limit that follows another limit is full together with it, so `doctor` names only that one.
             is_reported = limit["when_full"] != "evicts" and not limit.get("follows")
             assert sum(f"(limit `{name}`)" in each.what for each in found) == is_reported
-            limit["used"] = 0
+            limit["used"] = followed["used"] = 0
 
 
 async def test_automatic_keys_do_not_displace_a_key_of_the_user(other, key):
