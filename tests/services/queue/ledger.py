@@ -552,11 +552,11 @@ class Ledger:
     def _check_memory(self, records: dict[int, Message]) -> None:
         store, sizes = self.store, Counter[tuple[str, bool]]()
         for id, each in records.items():
-            sizes[each.queue, each.state == DEAD] += store.memory_of(id, each)
+            sizes[each.queue, each.state == DEAD] += store.sizes_of(id, each)[1]
         for name, queue in store.queues.items():
             counted = queue.memory_bytes - queue.dead_memory_bytes, queue.dead_memory_bytes
             self.expect(counted == (sizes[name, False], sizes[name, True]), "memory", name)
-        leftovers = sum(store.memory_of(id, store.messages[id]) for id in store.messages.existing(self._deleted))
+        leftovers = sum(store.sizes_of(id, store.messages[id])[1] for id in store.messages.existing(self._deleted))
         self.expect(store.memory_bytes == sizes.total() + leftovers, "memory", store.memory_bytes)
 
     def _check_queue(self, name: str) -> None:

@@ -55,7 +55,7 @@ def assert_balanced(driver: Driver, queue: str) -> None:
     assert store.by_source == dict(Counter((m.details.source, m.queue) for _, m in found if m.details.source))
     for pair, sizes in store.bytes_by_source.items():
         there = [(id, m) for id, m in found if (m.details.source, m.queue) == pair]
-        assert sizes == (sum(m.counted_bytes for _, m in there), sum(store.memory_of(*each) for each in there))
+        assert sizes == (sum(m.counted_bytes for _, m in there), sum(store.sizes_of(*each)[1] for each in there))
     assert store.bytes_by_source.keys() == store.by_source.keys()
 
 

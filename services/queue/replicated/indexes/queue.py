@@ -107,7 +107,7 @@ class Queue:
         #: The size of all messages, including overhead, and the size of the dead letters among them.
         self.bytes = 0
         self.dead_bytes = 0
-        #: The same two sizes as the memory limit counts them (`QueueStore.memory_of`). The store keeps all four.
+        #: The same two sizes as the memory limit counts them (`QueueStore.sizes_of`). The store keeps all four.
         self.memory_bytes = 0
         self.dead_memory_bytes = 0
         #: This queue's part of `QueueStore.bucket_reserve`.

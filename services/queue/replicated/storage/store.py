@@ -67,7 +67,7 @@ class QueueStore:
         self.bytes = 0
         #: The part of `bytes` that large payloads take, whether this node has them in memory or on disk.
         self.large_bytes = 0
-        #: Sum of `memory_of` over all messages, and an upper bound for the part of it that is not allocated yet.
+        #: The memory of all messages (`sizes_of`), and an upper bound for the part of it that is not allocated yet.
         self.memory_bytes = self.reserved_bytes = 0
         #: The part of `bytes` that messages with a reserve have gained since their send. The limits for all messages
         #: do not count it, because nothing can refuse it.
@@ -89,7 +89,7 @@ class QueueStore:
         self.dead_bytes = 0
         #: `(source, queue)` -> number of messages in `queue` that failed in `source`. Derived from the messages.
         self.by_source: dict[tuple[str, str], int] = {}
-        #: The `counted_bytes` and the `memory_of` of the same messages.
+        #: The sums of `sizes_of` for the same messages.
         self.bytes_by_source: dict[tuple[str, str], tuple[int, int]] = {}
         #: Cluster time of the last entry. Cluster time is the clock that the leader writes into each entry.
         self.time_ms = 0
@@ -122,12 +122,14 @@ class QueueStore:
         """The memory of all queues, their labels and their exceptions, without messages."""
         return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.dispatcher.usage.exception_bytes
 
-    def memory_of(self, message_id: int, message: Message) -> int:
-        """Returns the size of a message for `memory_bytes_max`. With a reserve, only a long reason can raise it."""
+    def sizes_of(self, message_id: int, message: Message) -> tuple[int, int]:
+        """Returns a message's `counted_bytes`, and its size for `memory_bytes_max`. With a reserve, only a long
+        reason can raise the latter."""
         length = len(message.payload)
         size, history, _, _ = (0, 0, 0, 0) if message.details is None else message.details.sizes()
-        size += MESSAGE_OVERHEAD_BYTES + (0 if length >= LARGE_PAYLOAD_BYTES else length)
-        return size if message_id < self.reserving_id else size + GROWTH_BYTES - history
+        size += MESSAGE_OVERHEAD_BYTES + length
+        memory_bytes = size - length if length >= LARGE_PAYLOAD_BYTES else size
+        return size, memory_bytes if message_id < self.reserving_id else memory_bytes + GROWTH_BYTES - history
 
     def count_bytes(self, queue: Queue | None, size: int, large_bytes: int, reserving: int) -> None:
         """Adds `size` for messages that have no history (`Details.sizes`). `reserving` is their number of
@@ -163,10 +165,10 @@ class QueueStore:
             queue.memory_bytes += change * memory_bytes
 
     def _count_dead(self, queue: Queue, message_id: int, message: Message, change: int) -> None:
-        size = change * message.counted_bytes
-        self.dead_bytes += size
-        queue.dead_bytes += size
-        queue.dead_memory_bytes += change * self.memory_of(message_id, message)
+        size, memory_bytes = self.sizes_of(message_id, message)
+        self.dead_bytes += change * size
+        queue.dead_bytes += change * size
+        queue.dead_memory_bytes += change * memory_bytes
         self.changed_queues[queue] = None
 
     def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
@@ -476,10 +478,8 @@ class QueueStore:
             size, memory_bytes = self.bytes_by_source.pop(pair, (0, 0))
             if count := self.by_source.pop(pair, 0) + change:
                 self.by_source[pair] = count
-                self.bytes_by_source[pair] = (
-                    size + change * message.counted_bytes,
-                    memory_bytes + change * self.memory_of(message_id, message),
-                )
+                own_size, own_memory = self.sizes_of(message_id, message)
+                self.bytes_by_source[pair] = size + change * own_size, memory_bytes + change * own_memory
 
     def restore(self, queue: Queue | None, message_id: int, message: Message) -> None:
         """Restores a message from a snapshot. The caller must tell `delivery`. `queue` is None for a leftover."""
