@@ -16,7 +16,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 
-from mufakat_server.common.net.unacknowledged import unacknowledged_bytes
+from mufakat_server.common.net.keepalive import unacknowledged_bytes
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import Metrics
 
@@ -60,7 +60,9 @@ class Reader:
         """Returns a number that grows while the client reads. Returns None if no output waits for the client."""
         if self.transport is None or self.is_dropped or not (buffered := self.transport.get_write_buffer_size()):
             return None
-        return self.written_bytes - buffered - unacknowledged_bytes(self.transport)
+        # The kernel takes new output only after a third of its buffer has drained. On a slow link, the transport's
+        # own buffer therefore shows no progress for seconds.
+        return self.written_bytes - buffered - unacknowledged_bytes(self.transport.get_extra_info("socket"))
 
 
 class Hold:

@@ -34,8 +34,6 @@ from ..model.limits import (
     LABEL_OVERHEAD_BYTES,
     LARGE_PAYLOAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
-    NEARLY_EMPTY_BYTES,
-    NEARLY_EMPTY_DIVISOR,
     RESERVE_BYTES_MAX,
     RESERVE_BYTES_MIN,
     RESERVE_DIVISOR,
@@ -46,7 +44,7 @@ from ..model.results import ErrorResult, Limit, SendResult, SpaceError, quota
 from ..model.settings import Labels, labels_bytes
 from ..storage.store import QueueStore
 from . import dead_letters, old, shares
-from .totals import MEMORY_LIMIT, binding_usage
+from .totals import MEMORY_LIMIT, binding_usage, nearly_empty_bytes_max
 
 #: `{queue name: (added messages, added bytes without their overhead)}`. The numbers may be negative.
 Wanted = Mapping[str, tuple[int, int]]
@@ -193,7 +191,7 @@ class Capacity:
         """Returns True if the reserve above a limit has room, and all queues that grow are nearly empty."""
         store, limit, has_failures = self._store, self._limit[limit_name], False
         is_new = store.version >= SHARES_SINCE and not wanted.keys() <= store.queues.keys()
-        nearly_empty_bytes, own_bytes = min(limit // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES), 0
+        nearly_empty_bytes, own_bytes = nearly_empty_bytes_max(limit), 0
         for name, (count, size) in wanted.items():
             queue = store.queues.get(name)
             if queue is not None and count * MESSAGE_OVERHEAD_BYTES + size > 0:

@@ -15,18 +15,11 @@ from mufakat_server.services.base.replicated.room import AMPLE, DISK_ROOM, MEMOR
 from mufakat_server.services.base.replicated.versions import SHARES_SINCE
 
 from ..indexes.queue import Queue
-from ..model.limits import (
-    NEARLY_EMPTY_BYTES,
-    NEARLY_EMPTY_DIVISOR,
-    REASON_MULTIPLE,
-    RESERVE_DIVISOR,
-    SHARE_MULTIPLE,
-    SHORT_REASON_BYTES,
-)
+from ..model.limits import REASON_MULTIPLE, RESERVE_DIVISOR, SHARE_MULTIPLE, SHORT_REASON_BYTES
 from ..model.messages import Message
 from ..storage.store import QueueStore
 from . import dead_letters
-from .totals import MEMORY_LIMIT, binding_usage, forwarded_sizes, memory_usage
+from .totals import MEMORY_LIMIT, binding_usage, forwarded_sizes, memory_usage, nearly_empty_bytes_max
 
 #: The end of a shortened reason.
 ELLIPSIS = "..."
@@ -72,8 +65,7 @@ def exceeded(store: QueueStore, queue: Queue) -> Share | None:
 
 def _may_use_reserve(queue: Queue, share: Share) -> bool:
     """A queue whose messages all fail stays nearly empty. So its dead letters must be few, too."""
-    nearly_empty_bytes = min(share.limit_bytes // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES)
-    is_nearly_empty = queue.bytes - queue.dead_bytes <= nearly_empty_bytes
+    is_nearly_empty = queue.bytes - queue.dead_bytes <= nearly_empty_bytes_max(share.limit_bytes)
     return is_nearly_empty and share.held_bytes <= share.limit_bytes // RESERVE_DIVISOR
 
 

@@ -3,6 +3,7 @@
 from mufakat_server.services.base.replicated.versions import GROWTH_SINCE
 
 from ..indexes.queue import Queue
+from ..model.limits import NEARLY_EMPTY_BYTES, NEARLY_EMPTY_DIVISOR
 from ..storage.store import QueueStore
 
 MEMORY_LIMIT = "memory_bytes_max"
@@ -28,6 +29,11 @@ def memory_usage(store: QueueStore) -> int:
     """Returns the memory of the messages and of the store's tables."""
     tables_bytes = store.dedup_bytes + store.declared_bytes + store.dispatcher.lists.bytes
     return total_usage(store)[MEMORY_LIMIT] + tables_bytes
+
+
+def nearly_empty_bytes_max(limit_bytes: int) -> int:
+    """Returns the size up to which a queue is nearly empty, for one limit."""
+    return min(limit_bytes // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES)
 
 
 def forwarded_sizes(store: QueueStore, queue: Queue) -> tuple[int, int]:
