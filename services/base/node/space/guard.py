@@ -25,8 +25,8 @@ CHECK_SECONDS_MIN = 0.25
 #: One full group must not stop the others. So a room is at least `ROOM_BYTES_MIN`, and a room in memory is at least
 #: `capacity // GUARANTEED_DIVISOR`. A backlog stops that many bytes before the node is full.
 ROOM_BYTES_MIN, GUARANTEED_DIVISOR = 1 << 20, 16
-#: A part of a backlog stops while some space is still free, because it has used its share of the room. So a backlog
-#: gets its room earlier, by its size divided by this number.
+#: A queue reaches its share of a room while some space is still free. So a backlog gets its rooms earlier than other
+#: groups do. The lead is its size divided by this number.
 EARLY_DIVISOR = 4
 #: A full node returns its free memory to the system this often, if that is quick, and before it lowers its estimate.
 RELEASE_AGAIN_MS = 10_000

@@ -202,7 +202,7 @@ class Capacity:
                 has_failures |= dead_letters.sizes_of(store, queue)[0] > nearly_empty_bytes
         reserve = min(max(limit // RESERVE_DIVISOR, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
         if is_new or (has_failures and store.version >= DEAD_KEPT_SINCE):
-            # New queues, and one whose messages all fail, are nearly empty. They must leave room for healthy queues.
+            # A new queue is nearly empty, and so is one whose messages all fail. Both must leave room for others.
             reserve //= 2
         # The reserve only makes up for space that other queues have taken.
         return used + added <= limit + reserve and own_bytes + added <= limit

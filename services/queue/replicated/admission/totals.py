@@ -16,8 +16,8 @@ def total_usage(store: QueueStore) -> dict[str, int]:
 
 
 def binding_usage(store: QueueStore, version: int) -> dict[str, int]:
-    """Like `total_usage`, without the limits that follow another one, which is always reached first. An error must
-    name that one, which the user can raise. With its reserve, the memory can exceed the bytes of all messages."""
+    """Like `total_usage`, but omits a limit that follows another one. The other one is reached first, and an error
+    must name it. The memory limit always counts, because its reserve can make it the first."""
     return {
         name: used
         for name, used in total_usage(store).items()

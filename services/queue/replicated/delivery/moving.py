@@ -20,7 +20,7 @@ def heads(dispatcher: Dispatcher, queue: Queue) -> Iterator[Found]:
 
 
 def maybe_withdraw(dispatcher: Dispatcher, queue: Queue, message_id: int, head: Message) -> bool:
-    """Returns True if another message of its group may have to go before one of the `heads`. It is no head then."""
+    """Checks one of the `heads`. If its group's order forbids its move now, withdraws it and returns True."""
     turns = dispatcher.group_turns
     group = None if queue.scopes is None or queue.groups is None else queue.groups.ready_of(head.group)
     if group is None:
@@ -28,7 +28,7 @@ def maybe_withdraw(dispatcher: Dispatcher, queue: Queue, message_id: int, head: 
     if is_parked(queue, message_id, head):
         must_wait = first_of_group(dispatcher, queue, head.group) != (message_id, head)
     else:
-        # A group whose concurrency was lowered to 1 can have an active message beside a running one.
+        # A group's concurrency can be lowered to 1 while one of its jobs runs. Its active message must then wait.
         is_busy = dispatcher.store.version >= SKIPPING_SINCE and first_of_group(dispatcher, queue, head.group) is None
         is_active = group.active == head.position(message_id)
         must_wait = is_active and (is_busy or turns.rival_of(queue, head.group) is not None)

@@ -113,8 +113,13 @@ class Details(msgspec.Struct, frozen=True, gc=False):
         return self.sizes()[0]
 
     def sizes(self) -> tuple[int, int, int, int]:
-        """Returns `counted_bytes`; its *history*, which was added after the send and which `GROWTH_BYTES` covers; a
-        lower bound for the part of `GROWTH_BYTES` that is allocated; and the size of a bucket for the group."""
+        """Returns four sizes:
+
+        - `counted_bytes`.
+        - The *history*, which is the part of them that was added after the send. `GROWTH_BYTES` covers it.
+        - A lower bound for the allocated part of `GROWTH_BYTES`.
+        - The size of a bucket for the message group, or 0.
+        """
         size = bucket = 0
         if self.group:
             name_bytes = text_bytes(self.group)

@@ -98,7 +98,7 @@ class QueueStore:
         self.dates = DeadlineCalendar(self.messages)
         #: The time of each queue's next cleanup (`Queue.due_ms`), in which the module `expiry` removes expired items.
         self.queue_calendar: SortedSet[tuple[int, str]] = SortedSet()
-        #: Number of queues in `queue_calendar`.
+        #: The length of `queue_calendar`. Each entry reads it, and a field saves a call.
         self.queues_due = 0
         #: The queues that this entry changed (a dict as an ordered set). Each gets a new `due_ms` after the command.
         self.changed_queues: dict[Queue, None] = {}
@@ -132,8 +132,8 @@ class QueueStore:
         return size, memory_bytes if message_id < self.reserving_id else memory_bytes + GROWTH_BYTES - history
 
     def count_bytes(self, queue: Queue | None, size: int, large_bytes: int, reserving: int) -> None:
-        """Adds `size` for messages that have no history (`Details.sizes`). `reserving` is their number of
-        reserves."""
+        """Adds `size` for messages that have no history (`Details.sizes`). `reserving` is the number of them
+        that have a reserve."""
         memory_bytes = size - large_bytes + reserving * GROWTH_BYTES
         if queue is not None:
             queue.bytes += size

@@ -30,7 +30,8 @@ def find(
     """
     found: dict[int, Message] = {}
     own, most, scanned = by_group.messages(store, queue, group, states), step_size(context), 0
-    for scanned, (message_id, message) in enumerate(islice(own, SCANNED_PER_ENTRY_MAX), 1):  # noqa: B007
+    for message_id, message in islice(own, SCANNED_PER_ENTRY_MAX):
+        scanned += 1
         is_there = message.state in states and (not group or message.group == group)
         if is_there and is_affected(message_id, message, before_id, last_stamp):
             found[message_id] = message
