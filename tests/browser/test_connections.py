@@ -23,6 +23,8 @@ def test_connection_at_another_node_is_found_and_closed(page, site):
         page.goto("/#/admin?show=connections")
 
         page.get_by_label("Client, protocol or user contains").fill("BILLING")
+        # The search applies after a pause, and then clears the status line. The only row may be there before that.
+        page.wait_for_url(lambda url: url.endswith("text=BILLING"))
 
         row = page.locator("tbody tr")
         expect(row).to_have_count(1)
