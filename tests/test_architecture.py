@@ -46,7 +46,7 @@ SERVICE_LAYERS = {
         "machine",
         "handlers persistence",
         "features",
-        "inspection moves schedules sweeps",
+        "batches inspection moves schedules sweeps",
         "life_cycle",
         "admission",
         "storage",

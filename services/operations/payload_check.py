@@ -18,6 +18,7 @@ from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.queue import GROUP
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.model.messages import DEAD
+from mufakat_server.services.queue.replicated.storage.records import RESULT_KEY
 
 #: Maximum number of messages in `lost`. One request can cancel as many.
 LOST_SHOWN_MAX = 1_000
@@ -94,6 +95,6 @@ async def _describe_rest(node: Replica[QueueMachine], admin: Administration, che
     check.unreachable = sorted({*node.configuration.members} - {node.id, *node.connected_peers()})
     check.damaged = node.status().damaged_payloads
     async for key in admin.lost_payloads(LOST_SHOWN_MAX):
-        message = node.machine.inner.store.messages.get(key)
+        message = node.machine.inner.store.messages.get(message_id := key % RESULT_KEY)
         queue, is_dead = (None, False) if message is None else (message.queue, message.state == DEAD)
-        check.lost.append(LostMessage(str(key), queue, is_dead))
+        check.lost.append(LostMessage(str(message_id), queue, is_dead))

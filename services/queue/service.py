@@ -9,7 +9,8 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP
-from .api import moves, operations, schedules, sweeps
+from .api import batches, jobs, moves, operations, schedules, sweeps
+from .local.awaiting import AwaitedEnds
 from .local.keeping import CHECK_MS, QueueKeeper
 from .local.largest_queues import LargestQueues
 from .local.leader.dates import report_dates
@@ -27,7 +28,7 @@ from .replicated.inspection import queries
 from .replicated.machine import QueueMachine
 
 #: In the order of the API reference.
-OPERATIONS = (*operations.queue, *schedules.queue, *moves.queue, *sweeps.queue)
+OPERATIONS = (*operations.queue, *jobs.queue, *batches.queue, *schedules.queue, *moves.queue, *sweeps.queue)
 
 
 def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
@@ -58,10 +59,11 @@ def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:
     context.history.watch(columns, lambda _: totals_of((id(store_of(node)), node.applied_index())))
     history = QueueHistory(node)
     context.history.follow(history.take_sample)
+    ends = AwaitedEnds(node)
     context.services.queue = LocalQueues(
-        node, wait_lists, undelivered, abandoned, deliveries, loader, largest, history
+        node, wait_lists, undelivered, abandoned, deliveries, loader, largest, history, ends
     )
-    return ServiceHooks(count_waiting=lambda: wait_lists.waiting)
+    return ServiceHooks(count_waiting=lambda: wait_lists.waiting + ends.count)
 
 
 async def run_leader_tasks(context: NodeContext, node: Replica[QueueMachine]) -> None:

@@ -147,6 +147,18 @@ REFUSALS: dict[str, ErrorSpec] = {
         409, "The result would overflow a 64-bit integer. Use a smaller increment, or store another value.",
         "The result would overflow a 64-bit integer.", facts=OtherValue,
     ),
+    "no_such_batch": ErrorSpec(
+        409, "This batch does not exist. Open it with `/queue/batch/open`.",
+        "The batch was never opened, or has ended over a day ago.",
+    ),
+    "batch_closed": ErrorSpec(
+        409, "The batch is closed. Give the `msg_id` and `receipt` of one of its running members in `added_by`.",
+        "The batch is closed, and the request does not come from one of its running members.",
+    ),
+    "batch_cancelled": ErrorSpec(
+        409, "The batch was cancelled, and accepts no new member. Open another batch.",
+        "The batch or one of its parents was cancelled.",
+    ),
     "membership_refused": ErrorSpec(
         409, "This membership change is not possible. `GET /admin/members` lists the current members.",
         "The membership change is not possible. `detail` gives the reason.", facts=Membership,

@@ -22,7 +22,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 24
+KNOWN = 25
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -205,6 +205,11 @@ SKIPPING_SINCE = 24
 GROWTH_SINCE = 24
 #: Queue: a queue may take only its share of each limit for all messages, and a reason that does not fit is shortened.
 SHARES_SINCE = 24
+
+# Version 25. Queue: `OpenBatch`, `CloseBatch`, `CancelBatch`, `Configure.keep_ms`, `Extend.progress`; `tracking` of
+# `Enqueue`, `EnqueueBatch` and `AckThen`; `returned` of `Ack`, `AckBatch` and `AckThen`.
+#: Queue: a forwarded dead letter keeps its reason, its delivery reports it, and a redrive by id sends it back.
+JOBS_SINCE = 25
 
 
 class UnknownCommand(ValueError):

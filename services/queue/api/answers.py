@@ -14,9 +14,9 @@ from ..replicated.model.results import DeliveryResult, DequeueResult
 
 
 class Enqueued(Answer, kw_only=True):
-    """`msg_id` is a decimal number as a string. If `duplicate` is true, a message with the same `dedup_id` was sent:
-    nothing was enqueued, and `msg_id` is the id of that message. `warning` is set if `not_before` is over a minute
-    in the past."""
+    """`msg_id` is a decimal number as a string. If `duplicate` is true, a message with the same `dedup_id` or
+    `member` was sent: nothing was enqueued, and `msg_id` is the id of that message. `warning` is set if `not_before`
+    is over a minute in the past."""
 
     msg_id: str
     duplicate: bool | UnsetType = UNSET
@@ -50,13 +50,22 @@ class Message(Struct):
     group: str | UnsetType = UNSET
     #: If this delivery fails, the queue's `max_deliveries` makes the message a dead letter.
     last_attempt: bool | UnsetType = UNSET
+    #: The seconds for which the job and its `result` will be remembered.
+    keep: float | UnsetType = UNSET
+    #: The batch of the message, and its key unless it is a final message.
+    batch: str | UnsetType = UNSET
+    member: str | UnsetType = UNSET
+    #: In a dead-letter queue: the queue in which the job has failed, and the reason.
+    source: str | UnsetType = UNSET
+    failure: str | UnsetType = UNSET
 
 
 class Delivered(Answer, kw_only=True):
     """One message. `receipt` identifies this delivery, and `delivery` is the delivery count, starting at 1.
     `visibility` is the time to acknowledge or extend it, in seconds. `age_s` is the time since the send.
     `last_attempt` is true if a failure makes the message a dead letter. These fields and `group` are missing until
-    all nodes support them."""
+    all nodes support them. `keep` is present if the job and its result will be remembered. `batch` names its batch,
+    and `member` its key there. In a dead-letter queue, `source` and `failure` say where and why it has failed."""
 
     msg_id: str
     payload: Raw
@@ -69,6 +78,11 @@ class Delivered(Answer, kw_only=True):
     age_s: float | UnsetType = UNSET
     group: str | UnsetType = UNSET
     last_attempt: bool | UnsetType = UNSET
+    keep: float | UnsetType = UNSET
+    batch: str | UnsetType = UNSET
+    member: str | UnsetType = UNSET
+    source: str | UnsetType = UNSET
+    failure: str | UnsetType = UNSET
 
 
 class DeliveredMany(Answer, kw_only=True):

@@ -7,7 +7,7 @@ The conversion functions raise `ApiError` 400 for an invalid field and 413 for a
 
 from collections.abc import Callable, Container, Sequence
 from math import ceil
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Literal, Protocol
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, field
@@ -18,7 +18,7 @@ from mufakat_server.common.names import Name, NewName, check_name, check_spellin
 
 from ..replicated.delivery.views import Place
 from ..replicated.inspection.descriptions import StateName
-from ..replicated.inspection.queries import STATES, parse_cursor
+from ..replicated.inspection.queries import parse_cursor, states_named
 from ..replicated.model.commands import (
     Ack,
     AckBatch,
@@ -26,21 +26,25 @@ from ..replicated.model.commands import (
     Cancel,
     Enqueue,
     EnqueueBatch,
+    Extend,
     Nack,
     Purge,
     Reject,
     Send,
     messages_of,
     rows_of,
+    tracking_of,
     until_started_of,
     with_messages,
 )
+from ..replicated.model.jobs import Returned, Tracking
 from ..replicated.model.limits import (
     BATCH_MAX,
     DELAY_MS_MAX,
     HEADERS_BYTES_MAX,
     PEEK_MAX,
     PRIORITY_MAX,
+    PROGRESS_BYTES_MAX,
     QUEUES_PER_LIST_MAX,
     REASON_MAX,
     SEARCH_TEXT_MAX,
@@ -73,10 +77,10 @@ Receipt = Annotated[
 MessageGroup = Annotated[Name | None, Meta(description="delivered in order, by default one message at a time")]
 DedupId = Annotated[Name | None, Meta(description="while this id is reserved, duplicates are not enqueued")]
 Dedup = Annotated[
-    Literal["until_done", "until_started", "window"] | None,
+    Literal["until_done", "until_started", "window", "kept"] | None,
     Meta(
-        description="reserve `dedup_id` until the message is done (default), only while it waits, or for the queue's "
-        "`dedup_window`"
+        description="reserve `dedup_id` until the message is done (default), only while it waits, for the queue's "
+        "`dedup_window`, or while the job exists or is remembered"
     ),
 ]
 Reason = Annotated[
@@ -94,6 +98,26 @@ TraceHeaders = Annotated[
 OnlyGroup = Annotated[Name | UnsetType, Meta(description="only this message group")]
 OnlySource = Annotated[Name | UnsetType, Meta(description="only the dead letters that came from this queue")]
 Consumer = Annotated[Name | None, Meta(description="consumer name, shown by peek; default: its address")]
+Keep = Annotated[
+    Ttl | None, Meta(description="seconds for which the job is remembered after its end; default: the queue's")
+]
+BatchName = Annotated[Name | None, Meta(description="make the message a member of this batch; needs `member`")]
+MemberKey = Annotated[Name | None, Meta(description="its key in the batch; a known key adds nothing")]
+ResultMissing = Annotated[
+    Annotated[str, Meta(min_length=1, max_length=REASON_MAX)] | None,
+    Meta(description="instead of `result`: why the consumer cannot send it"),
+]
+_STATE = Meta(
+    description="`ready`, `in_flight`, `delayed`, `dead`, `waiting`, the state of a record, or `ended` for all"
+)
+
+
+class Delivery(Struct, forbid_unknown_fields=True):
+    msg_id: MsgId
+    receipt: Receipt
+
+
+AddedBy = Annotated[Delivery | None, Meta(description="a running member, which may add to a closed batch")]
 
 
 class EnqBody(Struct, forbid_unknown_fields=True):
@@ -111,6 +135,10 @@ class EnqBody(Struct, forbid_unknown_fields=True):
     dedup: Dedup = None
     headers: Headers = None
     trace_headers: TraceHeaders = None
+    keep: Keep = None
+    batch: BatchName = None
+    member: MemberKey = None
+    added_by: AddedBy = None
 
 
 class PushBody(Struct, forbid_unknown_fields=True):
@@ -127,6 +155,10 @@ class PushBody(Struct, forbid_unknown_fields=True):
     dedup: Dedup = None
     headers: Headers = None
     trace_headers: TraceHeaders = None
+    keep: Keep = None
+    batch: BatchName = None
+    member: MemberKey = None
+    added_by: AddedBy = None
 
 
 class EnqItem(Struct, forbid_unknown_fields=True):
@@ -147,9 +179,18 @@ class EnqItem(Struct, forbid_unknown_fields=True):
     dedup: Dedup = None
     headers: Headers = None
     trace_headers: TraceHeaders = None
+    keep: Keep = None
+    batch: BatchName = None
+    member: MemberKey = None
+    added_by: AddedBy = None
 
 
 NewMessage = EnqBody | PushBody | EnqItem
+
+
+class WithHeaders(Protocol):
+    headers: dict[str, Raw] | None
+    trace_headers: dict[str, Raw] | None
 
 
 class Bounds(Struct):
@@ -212,6 +253,8 @@ class PopBody(Struct, forbid_unknown_fields=True):
 class AckItem(Struct, forbid_unknown_fields=True):
     msg_id: MsgId
     receipt: Receipt | None = None
+    result: Raw = field(default_factory=Raw)
+    result_missing: ResultMissing = None
 
 
 Ids = Annotated[
@@ -222,13 +265,15 @@ Ids = Annotated[
 
 class AckBody(Struct, forbid_unknown_fields=True):
     """Give either `msg_id` or `messages`. Each item of `messages` is an id, or an object with `msg_id` and an
-    optional `receipt`."""
+    optional `receipt` and `result`. A `result` is any JSON value. It is stored if the job has a `keep`."""
 
     ONE_OF: ClassVar = (("msg_id", "messages"),)
-    NOT_BOTH: ClassVar = (("receipt", "messages"), ("then", "messages"))
+    NOT_BOTH: ClassVar = (("receipt", "messages"), ("then", "messages"), ("result_missing", "messages"))
 
     msg_id: MsgId | None = None
     receipt: Receipt | None = None
+    result: Raw = field(default_factory=Raw)
+    result_missing: ResultMissing = None
     messages: Ids | None = None
     then: (
         Annotated[
@@ -262,6 +307,8 @@ class NackBody(Struct, forbid_unknown_fields=True):
 
 
 class ExtendBody(Struct, forbid_unknown_fields=True):
+    """`progress` is a JSON value of up to 4 KiB, which `queue.job` shows."""
+
     msg_id: MsgId
     receipt: Receipt
     visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
@@ -269,6 +316,7 @@ class ExtendBody(Struct, forbid_unknown_fields=True):
     last_attempt: Annotated[bool | None, Meta(description="if true, a timeout makes the message a dead letter")] = (
         None
     )
+    progress: Raw = field(default_factory=Raw)
     queue: Raw = field(default_factory=Raw)
 
 
@@ -291,10 +339,10 @@ InBackground = Annotated[bool, Meta(description="respond after the first step; `
 
 
 class PurgeBody(Struct, forbid_unknown_fields=True):
-    """Without `state`, all messages that are not in flight are removed."""
+    """Without `state`, the ready, delayed and dead messages are removed."""
 
     queue: Name
-    state: Annotated[StateName | None, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = None
+    state: Annotated[StateName | None, _STATE] = None
     group: OnlyGroup = UNSET
     background: InBackground = False
     as_of: AsOf = UNSET
@@ -330,7 +378,7 @@ class StatsQuery(Struct, forbid_unknown_fields=True):
 
 class PeekQuery(Struct, forbid_unknown_fields=True):
     queue: Annotated[Name | UnsetType, Meta(description="default: `default`, or any queue with `msg_id`")] = UNSET
-    state: Annotated[StateName, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = "ready"
+    state: Annotated[StateName, _STATE] = "ready"
     limit: Annotated[int, Meta(ge=1, le=PEEK_MAX)] = 10
     after: Annotated[str, Meta(description="`next` of the previous page")] = ""
     contains: Annotated[
@@ -392,16 +440,46 @@ def _message_of(request: NewMessage, queue: str, payload: bytes, bounds: Bounds,
         )
     if request.dedup is not None and request.dedup_id is None:
         raise bad_request(f"The field `{path}dedup` requires a `dedup_id`.")
-    group, dedup_id, until_done, headers = "", "", False, b""
+    group, dedup_id, until_done, headers, tracking = "", "", False, b"", None
     if request.group is not None:
         group = check_name(request.group, f"{path}group", bounds.name_bytes_max)
     if request.dedup_id is not None:
         dedup_id = check_name(request.dedup_id, f"{path}dedup_id", bounds.name_bytes_max)
-        until_done = request.dedup != "window"
+        until_done = request.dedup not in ("window", "kept")
     if request.headers:
-        headers = plain_payload(Raw(msgspec.json.encode(request.headers)), f"{path}headers", HEADERS_BYTES_MAX)
+        headers = headers_of(request.headers, path)
+    is_member = request.batch is not None or request.member is not None or request.added_by is not None
+    if is_member or request.keep or request.dedup == "kept":
+        member = _member_of(request, bounds.name_bytes_max, path) if is_member else ()
+        tracking = Tracking(milliseconds(request.keep), request.dedup == "kept", *member)
     fields = (queue, payload, request.priority, delay_ms, ttl_ms, group, dedup_id, until_done, headers)
-    return Enqueue(*fields, until_started=request.dedup == "until_started")
+    return Enqueue(*fields, until_started=request.dedup == "until_started", tracking=tracking)
+
+
+def _member_of(request: NewMessage, name_bytes_max: int, path: str) -> tuple[str, str, int, str]:
+    """Returns the fields of a `Tracking` from `batch` on."""
+    if request.batch is None or request.member is None:
+        raise bad_request(f"A member of a batch needs both `{path}batch` and `{path}member`, which is its key.")
+    if request.dedup_id is not None:
+        raise bad_request(
+            f"A member of a batch cannot have a `{path}dedup_id`, because another message could take its place. Its "
+            "key in `member` already prevents duplicates."
+        )
+    batch = check_name(request.batch, f"{path}batch", name_bytes_max, is_new=False)
+    return batch, check_name(request.member, f"{path}member", name_bytes_max), *delivery_of(request.added_by)
+
+
+def delivery_of(delivery: Delivery | None) -> tuple[int, str]:
+    return (0, "") if delivery is None else (message_id_of(delivery.msg_id), delivery.receipt)
+
+
+def headers_of(headers: dict[str, Raw] | None, path: str) -> bytes:
+    return plain_payload(Raw(msgspec.json.encode(headers)), f"{path}headers", HEADERS_BYTES_MAX) if headers else b""
+
+
+def all_headers_of(request: WithHeaders) -> bytes:
+    text = Raw(msgspec.json.encode((request.trace_headers or {}) | (request.headers or {})))
+    return plain_payload(text, "headers` with `trace_headers", HEADERS_BYTES_MAX)
 
 
 def with_trace_headers(command: Send, requests: Sequence[NewMessage]) -> Send:
@@ -411,16 +489,14 @@ def with_trace_headers(command: Send, requests: Sequence[NewMessage]) -> Send:
     messages = messages_of(command)
     for index, request in enumerate(requests):
         if request.trace_headers:
-            text = Raw(msgspec.json.encode(request.trace_headers | (request.headers or {})))
-            headers = plain_payload(text, "headers` with `trace_headers", HEADERS_BYTES_MAX)
-            messages[index] = msgspec.structs.replace(messages[index], headers=headers)
+            messages[index] = msgspec.structs.replace(messages[index], headers=all_headers_of(request))
     return with_messages(command, messages)
 
 
 def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
     check_queue(body.queue, bounds.queues, bounds.name_bytes_max)
     messages = _messages_of(body.messages, "messages", body.queue, bounds)
-    return EnqueueBatch(*rows_of(messages), until_started=until_started_of(messages))
+    return EnqueueBatch(*rows_of(messages), until_started=until_started_of(messages), tracking=tracking_of(messages))
 
 
 def _messages_of(items: list[EnqItem], field: str, queue_default: str, bounds: Bounds) -> list[Enqueue]:
@@ -442,27 +518,55 @@ def _messages_of(items: list[EnqItem], field: str, queue_default: str, bounds: B
 
 
 def ack_then_of(body: AckBody, bounds: Bounds) -> AckThen:
-    done = ack_of(body)
+    done = ack_of(body, bounds.value_bytes_max)
     if isinstance(done, AckBatch) or body.then is None:
         raise bad_request("The field `then` requires a single `msg_id`.")
     messages = _messages_of(body.then, "then", QUEUE_DEFAULT, bounds)
-    return AckThen(done.msg_id, done.receipt, *rows_of(messages), until_started=until_started_of(messages))
+    rows, more = rows_of(messages)
+    return AckThen(
+        done.msg_id, done.receipt, rows, more, (), until_started_of(messages), tracking_of(messages), done.returned
+    )
 
 
-def ack_of(body: AckBody) -> Ack | AckBatch:
+def ack_of(body: AckBody, value_bytes_max: int) -> Ack | AckBatch:
     if (body.msg_id is None) == (body.messages is None):
         raise bad_request("The body must contain exactly one of `msg_id` and `messages`.")
     if body.msg_id is not None:
-        return Ack(message_id_of(body.msg_id), body.receipt)
+        return Ack(message_id_of(body.msg_id), body.receipt, _returned_of(body, value_bytes_max))
     assert body.messages is not None
     if body.receipt is not None:
         raise bad_request("The field `receipt` belongs in each item of `messages`, next to its `msg_id`.")
-    return ack_batch_of(body.messages)
+    if _returned_of(body, value_bytes_max):
+        raise bad_request("A result belongs in each item of `messages`, next to its `msg_id`.")
+    return ack_batch_of(body.messages, value_bytes_max)
 
 
-def ack_batch_of(messages: list[str | AckItem]) -> AckBatch:
+def ack_batch_of(messages: list[str | AckItem], value_bytes_max: int) -> AckBatch:
     items = [AckItem(item) if isinstance(item, str) else item for item in messages]
-    return AckBatch(tuple((message_id_of(item.msg_id), item.receipt) for item in items))
+    deliveries = tuple([(message_id_of(item.msg_id), item.receipt) for item in items])
+    if not any([item.result or item.result_missing for item in items]):
+        return AckBatch(deliveries)
+    return AckBatch(deliveries, tuple([_returned_of(item, value_bytes_max) for item in items]))
+
+
+def _returned_of(request: AckBody | AckItem, value_bytes_max: int) -> Returned | None:
+    """A result that is too large must not fail the ack, because the job would run again."""
+    if not request.result:
+        return None if request.result_missing is None else Returned(b"", request.result_missing)
+    if request.result_missing is not None:
+        raise bad_request("The fields `result` and `result_missing` cannot be combined; give only one.")
+    if len(request.result) > value_bytes_max:
+        return Returned(
+            b"", f"the result has {len(request.result)} bytes of JSON; at most {value_bytes_max} are allowed"
+        )
+    return Returned(bytes(request.result))
+
+
+def extend_of(body: ExtendBody) -> Extend:
+    progress = plain_payload(body.progress, "progress", PROGRESS_BYTES_MAX) if body.progress else b""
+    return Extend(
+        message_id_of(body.msg_id), body.receipt, milliseconds(body.visibility), body.last_attempt, progress
+    )
 
 
 def nack_of(body: NackBody) -> Nack:
@@ -516,7 +620,7 @@ def plain_payload(value: Raw, field: str, value_bytes_max: int) -> bytes:
 def purge_of(body: PurgeBody, *, name_bytes_max: int) -> Purge:
     """Builds a `Purge`. Without a `state`, messages in flight are kept, as in RabbitMQ."""
     check_name(body.queue, "queue", name_bytes_max, is_new=False)
-    states = (READY, DELAYED, DEAD) if body.state is None else (STATES.index(body.state),)
+    states = (READY, DELAYED, DEAD) if body.state is None else states_named(body.state)
     return Purge(body.queue, states, group=only_group(body.group, name_bytes_max))
 
 
@@ -540,6 +644,12 @@ def cursor_after(body: PeekQuery) -> Place | None:
     if path is None and body.after:
         raise bad_request("The parameter `after` must be the `next` value of a page with the same `state`.")
     return path
+
+
+def names_of_items(items: Sequence[EnqItem], queue_default: str) -> list[str]:
+    """Returns the queues and batches of new messages."""
+    queues = [queue_default if each.queue is None else each.queue for each in items]
+    return queues + [each.batch for each in items if each.batch is not None]
 
 
 def names_of_source(body: SourceBody) -> list[str]:

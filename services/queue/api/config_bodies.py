@@ -83,6 +83,9 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
     ] = None
     group_per_second: Annotated[PerSecond | None, Meta(description="`per_second` of each message group")] = None
     group_burst: Annotated[Burst | None, Meta(description="`burst` of each message group")] = None
+    keep: Annotated[
+        Delay | None, Meta(description="seconds for which a job is remembered after its end; 0: not at all")
+    ] = None
     group: Annotated[Name | None, Meta(description="set an exception for this message group")] = None
     reset: Annotated[bool | None, Meta(description="with `group`: remove its exception and its hold")] = None
     dry_run: Annotated[bool, Meta(description="change nothing, and only report `removes`")] = False
@@ -131,6 +134,7 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
         group_burst=body.group_burst,
         unset=tuple(stored for name, stored in _OPTIONAL.items() if getattr(body, name) == "default"),
         if_version=body.if_version or "",
+        keep_ms=_milliseconds(body.keep),
     )
 
 

@@ -104,10 +104,14 @@ async def _try_page(call: Call[QueueMachine], query: bodies.PeekQuery) -> Peeked
     await _load(call, page)
     page = queries.matching(page, query.limit, text, in_reasons=in_reasons)
     messages = [each for each in page.messages if each.msg_id != query.search]
-    if after is None and found is not None and (found.queue, found.state) == (name, query.state):
+    if after is None and found is not None and found.queue == name and _is_in(found.state, query.state):
         await _load(call, found)
         messages = found.messages + messages
     return Peeked(queue=name, state=query.state, messages=messages, next=page.next)
+
+
+def _is_in(state: StateName, listed: StateName) -> bool:
+    return queries.STATES.index(state) in queries.states_named(listed)
 
 
 def _hold(call: Call[QueueMachine], queue: str, *pages: Page) -> int:

@@ -29,7 +29,7 @@ from mufakat_server.services.base.replicated.command import Command, CommandResu
 
 from .. import GROUP
 from ..local.consuming import can_send, consume, count_deliveries, dequeue_of, undo_of
-from ..local.growth import check_declaration, fit_reason
+from ..local.growth import check_declaration, fit_progress, fit_reason, fit_results
 from ..local.retention import configure_audited, preview
 from ..local.sending import send
 from ..local.subscribing import DeliveryCommand, attach_delivery, subscribe, update_unacked
@@ -76,6 +76,8 @@ from .preconditions import Changed
 
 _ONE = {"msg_id": "17", "receipt": "4"}
 _DELIVERY = messages_in(lambda body: (body,))
+#: The errors of a request that can add a member to a batch.
+ADDS_MEMBERS = (*WRITE, "no_such_batch", "batch_closed", "batch_cancelled")
 _SOURCE = Names(bodies.names_of_source)
 
 queue = Operations(GROUP)
@@ -87,13 +89,13 @@ queue = Operations(GROUP)
 @queue.answers(
     "queue.enq",
     post("/queue/enq"),
-    names=fields("queue"),
-    refuses=WRITE,
+    names=fields("queue", "batch"),
+    refuses=ADDS_MEMBERS,
     example={"key": "user:42", "value": "hello"},
 )
 async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotKept:
     """Enqueue a message with the payload `{"key", "value"}`."""
-    asked = bodies.enqueue_of(body, _bounds(call))
+    asked = bodies.enqueue_of(body, bounds_of(call))
     command = bodies.with_trace_headers(asked, (body,)) if body.trace_headers else asked
     return done_of(await send(call, command, (body.not_before,), asked), Enqueued)
 
@@ -101,13 +103,13 @@ async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotK
 @queue.answers(
     "queue.push",
     post("/queue/push", elsewhere=("/queue/publish", "/queue/send")),
-    names=fields("queue"),
-    refuses=WRITE,
+    names=fields("queue", "batch"),
+    refuses=ADDS_MEMBERS,
     example={"queue": "default", "payload": {"n": 1}},
 )
 async def push(call: Call[QueueMachine], body: bodies.PushBody) -> Enqueued | NotKept:
     """Enqueue a message. Its payload is delivered unchanged."""
-    asked = bodies.enqueue_of(body, _bounds(call))
+    asked = bodies.enqueue_of(body, bounds_of(call))
     command = bodies.with_trace_headers(asked, (body,)) if body.trace_headers else asked
     return done_of(await send(call, command, (body.not_before,), asked), Enqueued)
 
@@ -115,8 +117,8 @@ async def push(call: Call[QueueMachine], body: bodies.PushBody) -> Enqueued | No
 @queue.answers(
     "queue.enq_batch",
     post("/queue/enq_batch"),
-    names=Names(lambda body: (body.queue if each.queue is None else each.queue for each in body.messages)),
-    refuses=WRITE,
+    names=Names(lambda body: bodies.names_of_items(body.messages, body.queue)),
+    refuses=ADDS_MEMBERS,
     example={"messages": [{"payload": 1}, {"value": 2}]},
 )
 async def enq_batch(call: Call[QueueMachine], body: bodies.EnqBatchBody) -> EnqueuedMany | NotKept:
@@ -124,12 +126,12 @@ async def enq_batch(call: Call[QueueMachine], body: bodies.EnqBatchBody) -> Enqu
 
     The batch is one log entry.
     """
-    asked = bodies.enqueue_batch_of(body, _bounds(call))
+    asked = bodies.enqueue_batch_of(body, bounds_of(call))
     command = bodies.with_trace_headers(asked, body.messages)
     return done_of(await send(call, command, [each.not_before for each in body.messages], asked), EnqueuedMany)
 
 
-def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
+def bounds_of(call: Call[QueueMachine]) -> bodies.Bounds:
     settings, queues = call.context.settings, store_of(call.node()).queues
     return bodies.Bounds(
         queues, settings.name_bytes_max, settings.value_bytes_max, call.context.host_state.wall_clock.now_us
@@ -237,9 +239,9 @@ def _checked_source(call: Call[QueueMachine], body: bodies.DeqBody | bodies.Cons
     post("/queue/ack"),
     names=messages_in(
         lambda body: (body, *(body.messages or ())),
-        queues=lambda body: (bodies.QUEUE_DEFAULT if each.queue is None else each.queue for each in body.then or ()),
+        queues=lambda body: bodies.names_of_items(body.then or (), bodies.QUEUE_DEFAULT),
     ),
-    refuses=WRITE,
+    refuses=ADDS_MEMBERS,
     example=_ONE,
 )
 async def ack(
@@ -247,17 +249,19 @@ async def ack(
 ) -> Acknowledged | AcknowledgedMany | NotCurrent | NotAllCurrent | NotContinued | NotKept:
     """Acknowledge one or several messages.
 
-    The messages in `then` are enqueued atomically with the acknowledgement, unless the message was cancelled.
+    The messages in `then` are enqueued atomically with the acknowledgement, unless the message was cancelled. They
+    may join the batch of the message, even if it is closed. The request never fails because of its `result`.
     """
     if body.then is not None:
-        asked = bodies.ack_then_of(body, _bounds(call))
-        command = bodies.with_trace_headers(asked, body.then)
+        asked = bodies.ack_then_of(body, bounds_of(call))
+        command = bodies.with_trace_headers(fit_results(call, asked), body.then)
         sent = await send(call, command, [each.not_before for each in body.then], asked)
         update_unacked(call, asked)
         if sent.get("reason") == "message_cancelled":
             return to_answer(sent, Acknowledged, NotContinued)
         return to_answer(sent, Acknowledged, NotCurrent)
-    result = await _tracked(call, bodies.ack_of(body))
+    done = bodies.ack_of(body, call.context.settings.value_bytes_max)
+    result = await (_tracked(call, fit_results(call, done), done) if done.returned else _tracked(call, done))
     if body.messages is not None:
         return to_answer(result, AcknowledgedMany, NotAllCurrent)
     return to_answer(result, Acknowledged, NotCurrent)
@@ -277,7 +281,8 @@ async def ack_batch(
 
     The batch is one log entry, but each message succeeds or fails separately.
     """
-    return to_answer(await _tracked(call, bodies.ack_batch_of(body.messages)), AcknowledgedMany, NotAllCurrent)
+    asked = bodies.ack_batch_of(body.messages, call.context.settings.value_bytes_max)
+    return to_answer(await _tracked(call, fit_results(call, asked), asked), AcknowledgedMany, NotAllCurrent)
 
 
 @queue.answers("queue.nack", post("/queue/nack"), names=_DELIVERY, refuses=WRITE, example=_ONE)
@@ -308,9 +313,8 @@ async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended 
 
     The request fails if the message was cancelled.
     """
-    message_id, visibility_ms = bodies.message_id_of(body.msg_id), bodies.milliseconds(body.visibility)
-    command = commands.Extend(message_id, body.receipt, visibility_ms, body.last_attempt)
-    result = await _tracked(call, command)
+    command = bodies.extend_of(body)
+    result = await _tracked(call, fit_progress(call, command), command)
     if body.consumed:
         attach_delivery(call, command)
     return to_answer(result, Extended, NotExtended)
@@ -339,7 +343,7 @@ async def _tracked(call: Call[QueueMachine], command: DeliveryCommand, asked: Co
     example={"msg_ids": ["17"]},
 )
 async def cancel(call: Call[QueueMachine], body: bodies.CancelBody) -> Cancelled | NotKept:
-    """Cancel messages that are ready, delayed or in flight.
+    """Cancel messages that are ready, delayed, waiting or in flight.
 
     A message in flight stays with its consumer, but is not redelivered. With `queue`, the messages of other queues
     stay untouched.

@@ -122,8 +122,9 @@ class RedriveResult(SweepResult):
 async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved | NotRedriven | Changed | NotKept:
     """Requeue all dead letters of a queue, or only those of a `group` or in `msg_ids`.
 
-    The redrive ends early if the queue becomes full. It continues if the client disconnects. A retry with the same
-    `Idempotency-Key` waits for the first attempt and returns its count.
+    In a dead-letter queue, `msg_ids` also sends waiting messages back to their source. The redrive ends early if
+    the queue becomes full. It continues if the client disconnects. A retry with the same `Idempotency-Key` waits
+    for the first attempt and returns its count.
     """
     check_queue_name(call, body.queue)
     ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
@@ -152,7 +153,8 @@ async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved |
 async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | NotPurged | Changed | NotKept:
     """Remove all ready, delayed and dead messages, or only those of a `state` or a `group`.
 
-    The client's address is logged. Retries work as for a redrive.
+    Records and waiting final messages stay, unless `state` names them. The client's address is logged. Retries work
+    as for a redrive.
     """
     command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
     as_of = parse_mark(body.as_of)

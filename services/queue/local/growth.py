@@ -1,6 +1,7 @@
-"""Stops the growth of failure reasons, queues and labels while a node lacks space. `sending` does that for messages.
+"""Stops the growth of failure reasons, results, queues and labels while a node lacks space.
 
-The node decides before the proposal, because a short disk is not part of the replicated state.
+`sending` does that for messages. The node decides before the proposal, because a short disk is not part of the
+replicated state.
 """
 
 from msgspec.structs import replace
@@ -8,11 +9,13 @@ from msgspec.structs import replace
 from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.versions import JOBS_SINCE
 
 from ..replica import store_of
 from ..replicated.delivery.views import exception_bytes, is_listed
 from ..replicated.machine import QueueMachine
-from ..replicated.model.commands import Configure, ConfigureGroup, Nack, Reject
+from ..replicated.model.commands import Ack, AckBatch, AckThen, Configure, ConfigureGroup, Extend, Nack, Reject
+from ..replicated.model.jobs import Returned
 from ..replicated.model.limits import QUEUE_OVERHEAD_BYTES
 from ..replicated.model.settings import labels_bytes, merged
 from ..replicated.storage.store import QueueStore
@@ -21,6 +24,7 @@ from .sending import may_lack_space, shortage
 #: While a node lacks space, queues and their labels may use this many bytes in total, and so may schedules. Workers
 #: declare them when they start.
 DECLARED_BYTES_MAX = 1 << 20
+NO_SPACE = Returned(b"", "a node had no space for the result")
 
 
 def fit_reason(call: Call[QueueMachine], command: Nack | Reject) -> Nack | Reject:
@@ -28,12 +32,37 @@ def fit_reason(call: Call[QueueMachine], command: Nack | Reject) -> Nack | Rejec
 
     Even short reasons could double the size of a backlog. A rejection would keep the message in flight.
     """
-    context, node = call.context, call.node()
-    if not command.reason or not may_lack_space(context, node):
+    return replace(command, reason="") if command.reason and _lacks_space(call, command.msg_id) else command
+
+
+def fit_progress(call: Call[QueueMachine], command: Extend) -> Extend:
+    """Returns the command without its progress if the nodes lack space for it, or do not all support it."""
+    if command.progress and (call.node().machine.version < JOBS_SINCE or _lacks_space(call, command.msg_id)):
+        return replace(command, progress=b"")
+    return command
+
+
+def fit_results[AckT: Ack | AckBatch | AckThen](call: Call[QueueMachine], command: AckT) -> AckT:
+    """Like `fit_progress`. A missing result leaves its cause. Before `JOBS_SINCE`, no job can have a record."""
+    if not command.returned:
         return command
-    message = store_of(node).messages.get(command.msg_id)
-    queues = () if message is None else (message.queue,)
-    return command if shortage(context, node, queues) is None else replace(command, reason="")
+    is_supported = call.node().machine.version >= JOBS_SINCE
+    if isinstance(command, AckBatch):
+        pairs = zip(command.messages, command.returned, strict=True) if is_supported else ()
+        return replace(command, returned=tuple([_fit(call, named[0], each) for named, each in pairs]))
+    return replace(command, returned=_fit(call, command.msg_id, command.returned) if is_supported else None)
+
+
+def _fit(call: Call[QueueMachine], message_id: int, returned: Returned | None) -> Returned | None:
+    return NO_SPACE if returned is not None and _lacks_space(call, message_id) else returned
+
+
+def _lacks_space(call: Call[QueueMachine], message_id: int) -> bool:
+    context, node = call.context, call.node()
+    if not may_lack_space(context, node):
+        return False
+    message = store_of(node).messages.get(message_id)
+    return shortage(context, node, () if message is None else (message.queue,)) is not None
 
 
 async def check_declaration(

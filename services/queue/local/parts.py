@@ -7,6 +7,7 @@ from operator import attrgetter
 from mufakat_server.services.base.node.context import NodeContext
 
 from ..replica import QueueReplica
+from .awaiting import AwaitedEnds
 from .largest_queues import LargestQueues
 from .loading import PayloadLoader
 from .reporting.history import QueueHistory
@@ -25,6 +26,7 @@ class LocalQueues:
     loader: PayloadLoader
     largest: LargestQueues
     history: QueueHistory
+    ends: AwaitedEnds
 
 
 #: Only for a node that runs the queue service (`LocalServices`).

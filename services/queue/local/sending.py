@@ -15,8 +15,10 @@ from ..replica import store_of
 from ..replicated.admission import dead_letters
 from ..replicated.admission.capacity import exceeded_total
 from ..replicated.life_cycle.arrivals import first_with
+from ..replicated.life_cycle.members import known_member
 from ..replicated.machine import QueueMachine
-from ..replicated.model.commands import AckThen, ReportDisk, Send, messages_of
+from ..replicated.model.commands import AckThen, Enqueue, ReportDisk, Send, messages_of
+from ..replicated.model.jobs import NO_TRACKING, Tracking
 from ..replicated.model.limits import NEARLY_EMPTY_DIVISOR, RESERVE_DIVISOR
 from ..replicated.model.results import SendResult
 from ..replicated.storage.store import QueueStore
@@ -38,7 +40,7 @@ async def send(
         await _check_nodes(call, command, asked or command)
     result: SendResult = await call.replicate_at(node, command, asked)
     if not result["ok"]:
-        _check_space(call, result)
+        check_space(call, result)
         return result
     context.metrics.served.queue_push += len(dates)
     return with_warning(result, dates, now_ms) if has_dates else result
@@ -48,7 +50,7 @@ async def _check_nodes(call: Call[QueueMachine], command: Send, asked: Send) -> 
     queues = {each.queue for each in messages_of(command)}
     if shortage(call.context, call.node(), queues) is None:
         return
-    has_dedup_ids = all(each.dedup_id for each in messages_of(command))
+    has_dedup_ids = all(each.dedup_id or _tracking_of(each).batch for each in messages_of(command))
     if call.given_key is not None or isinstance(command, AckThen) or has_dedup_ids or not call.node().leader:
         # An earlier attempt or the end of the shortage may be in the log, but not applied here yet. An entry without
         # effect waits for it.
@@ -114,10 +116,20 @@ def _adds_data(store: QueueStore, command: Send) -> bool:
         size = sum(len(each.payload) + len(each.headers) for each in messages)
         if done is None or (len(messages) <= 1 and size <= done.content_bytes):
             return False
-    return any(not each.dedup_id or first_with(store, each.queue, each.dedup_id) is None for each in messages)
+    return not all(_is_duplicate(store, each) for each in messages)
 
 
-def _check_space(call: Call[QueueMachine], result: SendResult) -> None:
+def _tracking_of(new: Enqueue) -> Tracking:
+    return new.tracking or NO_TRACKING
+
+
+def _is_duplicate(store: QueueStore, new: Enqueue) -> bool:
+    if new.dedup_id:
+        return first_with(store, new.queue, new.dedup_id) is not None
+    return known_member(store, _tracking_of(new)) is not None
+
+
+def check_space(call: Call[QueueMachine], result: SendResult) -> None:
     """Raises `ApiError` (429) with the name of the largest queue if a limit for all messages has rejected a send."""
     limit = exceeded_total(result)
     name = None if limit is None else local_queues(call.context).largest.of(limit)

@@ -3,6 +3,8 @@
 from mufakat_server.services.base.replicated.command import Command, Handler
 
 from .admission.capacity import Capacity
+from .batches.apply import cancel_batch, close_batch, open_batch
+from .batches.commands import CancelBatch, CloseBatch, OpenBatch
 from .features import Features
 from .life_cycle import configuring, delays
 from .life_cycle.dequeuing import Dequeuer
@@ -59,6 +61,9 @@ def handlers_of(
             Move.handled_by(lambda context, command: move(store, capacity, moves, context, command)),
             MoveOn.handled_by(lambda context, command: move_on(store, moves, context, command)),
             CancelMove.handled_by(lambda context, command: cancel_move(store, moves, command)),
+            OpenBatch.handled_by(lambda context, command: open_batch(store, capacity, context, command)),
+            CloseBatch.handled_by(lambda context, command: close_batch(store, context, command)),
+            CancelBatch.handled_by(lambda context, command: cancel_batch(store, context, command)),
             StartSweep.handled_by(lambda context, command: start_sweep(store, sweeps, context, command)),
             ContinueSweep.handled_by(lambda context, command: continue_sweep(store, sweeps, context, command)),
         )

@@ -30,13 +30,18 @@ from mufakat_server.services.base.replicated.versions import (
 from .admission.capacity import Capacity
 from .admission.old import unset_old_default
 from .admission.totals import MEMORY_LIMIT, memory_usage, total_usage
+from .batches import advancing
+from .batches.commands import CloseBatch
 from .features import Features
 from .handlers import handlers_of
 from .life_cycle import expiry, transitions
 from .life_cycle.dequeuing import Dequeuer, repeated, without_content
 from .life_cycle.ending import current_delivery
 from .model import commands
+from .model.events import ENDED_TOPIC
 from .model.limits import (
+    BATCH_STEPS_BEFORE_COMMAND_MAX,
+    BATCH_STEPS_MAX,
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
     DUE_PER_ENTRY_MAX,
@@ -59,7 +64,7 @@ from .storage.store import QueueStore
 
 SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
-    commands.ReportDisk,
+    commands.ReportDisk, CloseBatch,
 ))  # fmt: skip
 
 
@@ -94,11 +99,20 @@ class QueueMachine:
         if self.store.expiry_budget < expiry_budget:
             context.spend(expiry_budget - self.store.expiry_budget)
         dispatcher = self.store.dispatcher
+        if self.store.batches.unjudged or self.store.batches.cancelling:
+            advancing.advance(self.store, context, BATCH_STEPS_MAX)
         if dispatcher.changed_groups or dispatcher.reopened or dispatcher.announced:
             dispatcher.finish(context)
         if self.store.changed_queues:
             expiry.update_due_times(self.store)
+        if self.store.ended:
+            self._announce_ended(context)
         return result
+
+    def _announce_ended(self, context: ApplyContext) -> None:
+        for each in self.store.ended:
+            context.events.append((ENDED_TOPIC, each))
+        self.store.ended.clear()
 
     def on_raised(self, before: int, version: int) -> None:
         if before < DEAD_KEPT_SINCE <= version:
@@ -137,7 +151,8 @@ class QueueMachine:
         Only a dequeue has `messages` and only a pop has `item`, so other results stay unchanged."""
         store = self.store
         if "item" in result and len(result["item"]) >= LARGE_PAYLOAD_BYTES and store.version >= PAYLOAD_FILES_SINCE:
-            store.popped.keep(int(result["msg_id"]), result["item"], store.time_ms, self.limits.in_force)
+            if (message_id := int(result["msg_id"])) not in store.messages:
+                store.popped.keep(message_id, result["item"], store.time_ms, self.limits.in_force)
             return {**result, "item": b""}
         if "messages" not in result:
             return result
@@ -147,7 +162,7 @@ class QueueMachine:
         """Returns the result for a retried command: the stored result `kept`, without the messages that are cancelled
         or no longer in flight. Returns None if the command is an SQS `Receive` that must be executed again."""
         if "item" in kept and not kept["item"]:
-            popped = self.store.popped.table.get(int(kept["msg_id"]))
+            popped = self.store.popped.table.get(int(kept["msg_id"])) or self.store.messages.get(int(kept["msg_id"]))
             return {"ok": True, "answer": "not_kept"} if popped is None else {**kept, "item": popped.payload}
         if "messages" not in kept:
             return kept
@@ -161,7 +176,7 @@ class QueueMachine:
                 return None
             self.store.dispatcher.finish(context)
             expiry.update_due_times(self.store)
-        return {**kept, "messages": [repeated(*each, context.time_ms) for each in current]}
+        return {**kept, "messages": [repeated(self.store, *each, context.time_ms) for each in current]}
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
         """Processes the deadlines up to `context.time_ms`. The work per log entry is limited, so that a million
@@ -188,10 +203,14 @@ class QueueMachine:
             left -= expiry.drop_dead_of_all(store, self._capacity.dead_bytes_max, left)
         if left < due_max:
             context.spend(due_max - left)
-        if left < due_max or dispatcher.usage.has_limits:
+        if store.batches.bytes:
+            advancing.advance(store, context, BATCH_STEPS_MAX if command is None else BATCH_STEPS_BEFORE_COMMAND_MAX)
+        if left < due_max or context.steps or dispatcher.usage.has_limits:
             dispatcher.advance(context, due_max)
         if store.changed_queues:
             expiry.update_due_times(store)
+        if store.ended:
+            self._announce_ended(context)
         if store.popped.bytes:
             context.spend(store.popped.expire(now_ms))
         if store.garbage:
@@ -212,6 +231,8 @@ class QueueMachine:
             queues_ms = popped_ms if queues_ms is None else min(queues_ms, popped_ms)
         if store.dispatcher.usage.has_limits and (limits_ms := store.dispatcher.next_due_ms()):
             queues_ms = limits_ms if queues_ms is None else min(queues_ms, limits_ms)
+        if store.batches.bytes and (batches_ms := advancing.next_due_ms(store.batches)):
+            queues_ms = batches_ms if queues_ms is None else min(queues_ms, batches_ms)
         if messages_ms is None or queues_ms is None:
             return queues_ms if messages_ms is None else messages_ms
         return min(messages_ms, queues_ms)
@@ -237,6 +258,7 @@ class QueueMachine:
             **total_usage(store),
             "dead_bytes_max": store.dead_bytes,
             "in_flight_per_queue_max": max([len(each.in_flight) for each in store.queues.values()], default=0),
+            "batch_bytes_max": store.batches.bytes,
             "dedup_bytes_max": store.dedup_bytes,
             "dedup_bytes_per_queue_max": max([each.window_bytes for each in store.queues.values()], default=0),
         }

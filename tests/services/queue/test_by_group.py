@@ -29,7 +29,7 @@ from mufakat_server.services.queue.replicated.model.commands import (
     Reject,
     rows_of,
 )
-from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY, WAITING, Message
 from mufakat_server.services.queue.replicated.moves.apply import is_blocked
 from mufakat_server.services.queue.replicated.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.persistence import snapshots
@@ -155,7 +155,7 @@ class History:
             store, sizes = replica.machine.store, []
             for group in GROUPS:
                 stats = group_listing.stats_of(store, name, group, replica.time_ms)
-                for state, state_name in enumerate(queries.STATES):
+                for state, state_name in enumerate(queries.STATES[:WAITING]):
                     ids = scan(replica, name, group, state)
                     assert (getattr(stats, state_name), peeked(replica, name, group, state_name)) == (len(ids), ids)
                     self.seen[state_name] += len(ids)
@@ -186,7 +186,7 @@ async def test_results_equal_a_scan_of_all_messages(seed, monkeypatch):
             history.sweep(Redrive(name, group=group), (DEAD,))
         else:
             history.move(name, other, rng.choice(("", group)))
-    assert {*+history.seen} >= {"purge", "move", *queries.STATES}
+    assert {*+history.seen} >= {"purge", "move", *queries.STATES[:WAITING]}
 
 
 # Costs

@@ -288,6 +288,7 @@ async def test_config_and_stats_use_the_same_setting_names_and_units(served):
         "group_concurrency": 0,
         "group_per_second": 30,
         "group_burst": 6,
+        "keep": 8,
     }
     await served.upgrade().ok("config", {"queue": "q", **settings})
     await served.ok("push", {"queue": "q", "payload": 1})

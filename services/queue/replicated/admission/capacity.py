@@ -81,6 +81,8 @@ class Capacity:
             # A job may always replace itself with one follow-up.
             if count > 0 and name in store.queues and (error := self._check_dead_letters(store.queues[name])):
                 return error
+            if count == 0 and name in store.queues and (error := self._check_records(store.queues[name])):
+                return error
         sizes = wanted.values()
         error = self._check_total(wanted, sum(each[0] for each in sizes), sum(each[1] for each in sizes), large_bytes)
         for name, (count, size) in wanted.items():
@@ -108,6 +110,28 @@ class Capacity:
     def _check_dead_letters(self, queue: Queue) -> ErrorResult | None:
         usage = dead_letters.exceeded(self._store, queue)
         return None if usage is None else quota(dead_letters.describe_excess(self._store, queue, usage))
+
+    def _check_records(self, queue: Queue) -> Refusal | None:
+        """Stops a job that replaces itself for ever, and leaves a record each time."""
+        settings = queue.settings
+        if queue.records > settings.max_messages:
+            return self._full_error(queue, "max_messages")
+        if settings.has_max_bytes and queue.record_bytes > settings.max_bytes:
+            return self._full_error(queue, "max_bytes")
+        share = shares.exceeded_by_records(self._store, queue) if queue.records else None
+        return None if share is None else self._share_error(queue, share)
+
+    def _share_error(self, queue: Queue, share: shares.Share) -> SpaceError:
+        detail = shares.describe_excess(self._store, queue, share)
+        return SpaceError(ok=False, reason="quota", detail=detail, share_of=share.limit)
+
+    def check_batches(self, growth: int) -> ErrorResult | None:
+        if not growth or self._store.batches.bytes + growth <= self._limit["batch_bytes_max"]:
+            return None
+        return quota(
+            f"the batches would exceed the limit of {self._limit['batch_bytes_max']} bytes (each stays for a day "
+            "after its end); retry later, or raise `batch_bytes_max` with /admin/limits"
+        )
 
     def check_dedup_ids(self, ids: Mapping[str, list[str]], version: int) -> ErrorResult | None:
         """Checks the space for new deduplication ids, by queue name. They are stored until `dedup_window` ends."""
@@ -177,9 +201,7 @@ class Capacity:
             # A job may always replace itself with one follow-up.
             queue = store.queues.get(name)
             if added > 0 and queue is not None and (share := shares.exceeded(store, queue)):
-                return SpaceError(
-                    ok=False, reason="quota", detail=shares.describe_excess(store, queue, share), share_of=share.limit
-                )
+                return self._share_error(queue, share)
         for name, used in binding_usage(store, store.version).items():
             added = growth - large_bytes + reserve if name == MEMORY_LIMIT else growth
             # The reserve can put the usage above the limit. A command that adds nothing must still succeed then.
@@ -211,6 +233,8 @@ class Capacity:
         others = f"dead letters use {self._store.dead_bytes} bytes"
         if name == MEMORY_LIMIT and (bucket_bytes := self._store.dispatcher.usage.bucket_bytes):
             others += f", and the rates and holds of message groups {bucket_bytes}"
+        if self._store.tracked and (size := sum([each.record_bytes for each in self._store.queues.values()])):
+            others += f", and {size} are in {shares.RECORDS}"
         return quota(
             f"{TOTAL_EXCEEDED} {self._limit[name]} bytes ({others}); consume or purge messages, or raise `{name}` "
             "with /admin/limits"
@@ -218,6 +242,12 @@ class Capacity:
 
     def _full_error(self, queue: Queue, limit: Limit) -> ErrorResult:
         """Returns the error result for a full queue."""
+        if queue.records:
+            unit, used = ("messages", queue.records) if limit == "max_messages" else ("bytes", queue.record_bytes)
+            return quota(
+                f"this queue would exceed its limit of {getattr(queue.settings, limit)} {unit}, of which {used} are "
+                f"{shares.RECORDS}; retry later, purge the state `ended`, or raise `{limit}` with /queue/config"
+            )
         if limit == "max_messages":
             return quota(
                 f"this queue would exceed its limit of {queue.settings.max_messages} messages (dead letters do not "
@@ -266,7 +296,7 @@ class Capacity:
 def exceeded_total(result: SendResult) -> str | None:
     """Returns the name of the limit for all messages that has rejected a command, or None."""
     detail = result.get("detail", "")
-    return detail.split("`")[1] if detail.startswith(TOTAL_EXCEEDED) else result.get("share_of")
+    return detail.rsplit("`", 2)[1] if detail.startswith(TOTAL_EXCEEDED) else result.get("share_of")
 
 
 def unset_max_bytes(limits: Limits, version: int) -> int:

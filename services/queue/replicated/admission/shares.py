@@ -12,10 +12,11 @@ from typing import NamedTuple
 
 from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.base.replicated.room import AMPLE, DISK_ROOM, MEMORY_ROOM
-from mufakat_server.services.base.replicated.versions import SHARES_SINCE
+from mufakat_server.services.base.replicated.versions import JOBS_SINCE, SHARES_SINCE
 
 from ..indexes.queue import Queue
-from ..model.limits import REASON_MULTIPLE, RESERVE_DIVISOR, SHARE_MULTIPLE, SHORT_REASON_BYTES
+from ..model.details import NO_DETAILS
+from ..model.limits import LARGE_PAYLOAD_BYTES, REASON_MULTIPLE, RESERVE_DIVISOR, SHARE_MULTIPLE, SHORT_REASON_BYTES
 from ..model.messages import Message
 from ..storage.store import QueueStore
 from . import dead_letters
@@ -23,6 +24,8 @@ from .totals import MEMORY_LIMIT, binding_usage, forwarded_sizes, memory_usage, 
 
 #: The end of a shortened reason.
 ELLIPSIS = "..."
+#: What an error calls the records of a queue.
+RECORDS = "the records of ended jobs, which stay for their `keep`"
 _REMEDIES = {MEMORY_ROOM: "give the nodes more memory", DISK_ROOM: "give the nodes more disk space"}
 
 
@@ -33,6 +36,10 @@ class Share(NamedTuple):
     limit_bytes: int
     held_bytes: int
     free_bytes: int
+
+    @property
+    def is_memory(self) -> bool:
+        return self.limit in (MEMORY_LIMIT, MEMORY_ROOM)
 
     @property
     def allowed_bytes(self) -> int:
@@ -63,6 +70,15 @@ def exceeded(store: QueueStore, queue: Queue) -> Share | None:
     return None
 
 
+def exceeded_by_records(store: QueueStore, queue: Queue) -> Share | None:
+    """Returns a share that the records of the queue exceed alone, or None."""
+    for share in shares_of(store, queue):
+        held_bytes = queue.record_memory_bytes if share.is_memory else queue.record_bytes
+        if held_bytes > share.allowed_bytes and not _may_use_reserve(queue, share):
+            return share
+    return None
+
+
 def _may_use_reserve(queue: Queue, share: Share) -> bool:
     """A queue whose messages all fail stays nearly empty. So its dead letters must be few, too."""
     is_nearly_empty = queue.bytes - queue.dead_bytes <= nearly_empty_bytes_max(share.limit_bytes)
@@ -71,10 +87,12 @@ def _may_use_reserve(queue: Queue, share: Share) -> bool:
 
 def describe_excess(store: QueueStore, queue: Queue, share: Share) -> str:
     remedy = _REMEDIES.get(share.limit, f"raise `{share.limit}` with /admin/limits")
-    is_memory = share.limit in (MEMORY_LIMIT, MEMORY_ROOM)
+    is_memory = share.is_memory
     held = f"{share.held_bytes} bytes"
     if dead_bytes := dead_letters.sizes_of(store, queue)[is_memory]:
         held += f" ({dead_bytes} in dead letters)"
+    if record_bytes := queue.record_memory_bytes if is_memory else queue.record_bytes:
+        held += f" ({record_bytes} in {RECORDS})"
     if is_memory and (rate_bytes := queue.rate_bytes(store.version)):
         held += f" ({rate_bytes} in the rates and holds of message groups)"
     if share.limit == MEMORY_ROOM and queue.window_bytes:
@@ -86,19 +104,42 @@ def describe_excess(store: QueueStore, queue: Queue, share: Share) -> str:
     )
 
 
+def can_grow(store: QueueStore, queue: Queue, size: int, payload_bytes: int = 0) -> bool:
+    """Returns True if a message of the queue may grow by `size` bytes and a further payload."""
+    settings = queue.settings
+    if settings.has_max_bytes and queue.bytes - queue.dead_bytes + size + payload_bytes > settings.max_bytes:
+        return False
+    return _has_space(
+        store, queue, size + payload_bytes, payload_bytes if payload_bytes >= LARGE_PAYLOAD_BYTES else 0
+    )
+
+
+def _has_space(store: QueueStore, queue: Queue, size: int, large_bytes: int = 0) -> bool:
+    for share in shares_of(store, queue):
+        growth = size - large_bytes if share.is_memory else size
+        if share.held_bytes + growth > REASON_MULTIPLE * (share.free_bytes - growth):
+            return False
+    return True
+
+
 def fit_reason(store: QueueStore, queue: Queue, message: Message, reason: str) -> str:
     """Returns the reason for a failure of the message, or its beginning if the queue has no space for it."""
     if not reason:
         return reason
-    failure = None if message.details is None else message.details.failure
-    growth = text_bytes(reason) - max(SHORT_REASON_BYTES, 0 if failure is None else text_bytes(failure.reason))
-    if growth <= 0:
-        return reason
-    if all(
-        [each.held_bytes + growth <= REASON_MULTIPLE * (each.free_bytes - growth) for each in shares_of(store, queue)]
-    ):
-        return reason
-    kept = reason[: SHORT_REASON_BYTES - len(ELLIPSIS)]
+    details = message.details or NO_DETAILS
+    failure = details.failure
+    if failure is None or (store.version >= JOBS_SINCE and message.is_forwarded and details.cause is None):
+        # The first reason of a forwarded dead letter stays, as its `cause`.
+        return fit_text(store, queue, reason)
+    return fit_text(store, queue, reason, text_bytes(failure.reason))
+
+
+def fit_text(store: QueueStore, queue: Queue, text: str, replaced_bytes: int = 0) -> str:
+    """Returns a text for a message of the queue, or its beginning if the queue has no space for it."""
+    growth = text_bytes(text) - max(SHORT_REASON_BYTES, replaced_bytes)
+    if growth <= 0 or _has_space(store, queue, growth):
+        return text
+    kept = text[: SHORT_REASON_BYTES - len(ELLIPSIS)]
     while text_bytes(kept + ELLIPSIS) > SHORT_REASON_BYTES:
         kept = kept[:-1]
     return kept + ELLIPSIS

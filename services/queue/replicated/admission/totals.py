@@ -27,7 +27,7 @@ def binding_usage(store: QueueStore, version: int) -> dict[str, int]:
 
 def memory_usage(store: QueueStore) -> int:
     """Returns the memory of the messages and of the store's tables."""
-    tables_bytes = store.dedup_bytes + store.declared_bytes + store.dispatcher.lists.bytes
+    tables_bytes = store.dedup_bytes + store.declared_bytes + store.dispatcher.lists.bytes + store.batches.bytes
     return total_usage(store)[MEMORY_LIMIT] + tables_bytes
 
 

@@ -107,7 +107,7 @@ class Dispatcher:
             if may_expire and store.is_expired(queue, message):
                 # The periodic cleanup can miss such a message, because it checks only the head of the queue and
                 # drops a limited number of messages per log entry.
-                store.expiry_budget -= DEAD_LETTER_COST if store.outlasts_ttl(message) else 0
+                store.expiry_budget -= DEAD_LETTER_COST if store.outlasts_ttl(message) else store.removal_cost - 1
                 batch.expire(queue, message_id, message)
             elif message.details is None or not message.details.group:
                 if queue.groups is not None:

@@ -109,7 +109,7 @@ class GroupTurns:
                     activated[queue] = None
                     break
                 store.remove(queue, message_id, message, "expired")
-                left -= 1
+                left = max(0, left - store.removal_cost)
         self.noted.clear()
         if left < budget:
             store.expiry_budget -= budget - left

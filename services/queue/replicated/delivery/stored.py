@@ -18,6 +18,9 @@ class Stored(Protocol):
     expiry_budget: int
     changed_queues: dict[Queue, None]
 
+    @property
+    def removal_cost(self) -> int: ...
+
     def is_expired(self, queue: Queue, message: Message) -> bool: ...
 
     def outlasts_ttl(self, message: Message) -> bool: ...

@@ -1,5 +1,6 @@
-"""Finds the delayed messages and the dead letters of a message group. `delivery` knows its other messages.
+"""Finds the messages of a message group that are neither ready nor in flight. `delivery` knows the others.
 
+The waiting messages and the records of the whole queue are here too, under the group "".
 The index is not in snapshots, because the messages imply it.
 """
 

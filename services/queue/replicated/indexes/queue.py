@@ -13,7 +13,7 @@ from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE, OWN_BUCKETS_SINCE
 
 from ..model.limits import MESSAGE_OVERHEAD_BYTES
-from ..model.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from ..model.messages import DEAD, DELAYED, IN_FLIGHT, READY, WAITING, Message
 from ..model.results import Limit
 from ..model.settings import PLAIN, QueueSettings
 from .dedup import DedupIds
@@ -49,6 +49,8 @@ class QueueCounters(msgspec.Struct):
     skipped_runs: int = 0
     #: Not a total: `next_id + last_stamp` of the store after the last arrival, from log version `MARKS_SINCE` on.
     last_arrival: int = 0
+    #: Jobs with a `keep` whose result could not be stored.
+    results_missing: int = 0
 
 
 class Watcher(Protocol):
@@ -75,7 +77,8 @@ class Queue:
     __slots__ = (
         "bucket_reserve", "by_group", "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dead_memory_bytes",
         "dedup", "delayed", "drain", "due_ms", "empty_since_ms", "groups", "held_up", "in_flight", "lanes",
-        "memory_bytes", "name", "ready", "running", "scopes", "settings", "snoozes", "turn", "watchers",
+        "memory_bytes", "name", "ready", "record_bytes", "record_memory_bytes", "records", "running", "scopes",
+        "settings", "snoozes", "turn", "waiting", "watchers",
     )  # fmt: skip
 
     def __init__(
@@ -85,6 +88,8 @@ class Queue:
         self.settings = settings or PLAIN
         self.counters = counters or QueueCounters()
         self.ready = 0
+        #: The numbers of waiting final messages and of records. `by_group` has their ids.
+        self.waiting = self.records = 0
         #: Number of ready messages that wait in their message group. Only `delivery` changes it.
         self.held_up = 0
         #: The reserved `dedup_id`s. The table is created on first use.
@@ -100,7 +105,7 @@ class Queue:
         self.dead: SortedSet[int] = SortedSet()
         #: The dead letters in the order in which they expire.
         self.dead_by_age: SortedSet[int] = SortedSet()
-        #: The delayed and dead messages that have a message group. The index is created on first use.
+        #: The index is created on first use.
         self.by_group: GroupIndex | None = None
         #: The messages that were snoozed or held. The index is created on first use.
         self.snoozes: SnoozeIndex | None = None
@@ -110,6 +115,8 @@ class Queue:
         #: The same two sizes as the memory limit counts them (`QueueStore.sizes_of`). The store keeps all four.
         self.memory_bytes = 0
         self.dead_memory_bytes = 0
+        #: The parts of `bytes` and `memory_bytes` that records and their results take.
+        self.record_bytes = self.record_memory_bytes = 0
         #: This queue's part of `QueueStore.bucket_reserve`.
         self.bucket_reserve = 0
         #: The time of the next cleanup of this queue, such as removing expired messages. 0 means never.
@@ -127,7 +134,7 @@ class Queue:
         self.turn = 0
 
     def __len__(self) -> int:
-        return self.ready + len(self.in_flight) + len(self.delayed) + len(self.dead)
+        return self.ready + len(self.in_flight) + len(self.delayed) + len(self.dead) + self.waiting + self.records
 
     @property
     def is_configured(self) -> bool:
@@ -150,10 +157,14 @@ class Queue:
 
     def exceeded_limit(self, count: int, size: int, version: int) -> Limit | None:
         """Returns the limit that `count` more messages with `size` payload bytes would exceed, or None."""
-        settings = self.settings
-        if self.ready + len(self.in_flight) + len(self.delayed) + count > settings.max_messages:
+        settings, held = self.settings, self.ready + len(self.in_flight) + len(self.delayed) + self.waiting
+        # A job may replace itself with a follow-up, although it leaves a record and its delivery has added a bucket.
+        if count > 0:
+            held += self.records
+        else:
+            size -= self.record_bytes
+        if held + count > settings.max_messages:
             return "max_messages"
-        # A job may replace itself with a follow-up, although its delivery has added a bucket.
         if self.scopes is not None and count > 0 and settings.has_max_bytes:
             size += self.rate_bytes(version)
         if self.bytes - self.dead_bytes + size + count * MESSAGE_OVERHEAD_BYTES > settings.max_bytes:
@@ -163,7 +174,9 @@ class Queue:
 
     def expires_ms(self, message: Message, version: int) -> int:
         """Returns the time at which a message of this queue expires. 0 means never."""
-        if message.state == DEAD:
+        if message.state >= DEAD:
+            if message.state > DEAD:
+                return 0
             ttl_ms, start_ms = self.settings.dead_limits(version).ttl_ms, message.since_ms
         elif message.expires_ms:
             return message.expires_ms
@@ -192,16 +205,24 @@ class Queue:
         elif state == DELAYED:
             self.delayed.add(message_id)
             self._index(message_id, message)
-        else:
+        elif state == DEAD:
             self.dead.add(message_id)
             self.dead_by_age.add(message.since_ms * _ID_RANGE + message_id)
             self._index(message_id, message)
+        else:
+            self.waiting += state == WAITING
+            self.records += state != WAITING
+            self._group_index().add("", state, message_id)
+            self._index(message_id, message)
+
+    def _group_index(self) -> GroupIndex:
+        if self.by_group is None:
+            self.by_group = GroupIndex()
+        return self.by_group
 
     def _index(self, message_id: int, message: Message) -> None:
         if message.details is not None and message.details.group:
-            if self.by_group is None:
-                self.by_group = GroupIndex()
-            self.by_group.add(message.details.group, message.state, message_id)
+            self._group_index().add(message.details.group, message.state, message_id)
 
     def _unindex(self, message_id: int, message: Message) -> None:
         if self.by_group is not None and message.details is not None and message.details.group:
@@ -240,6 +261,7 @@ class Queue:
             parts += () if each is None else each.take_parts()
         self.in_flight, self.running = set(), {}
         self.ready = self.bytes = self.dead_bytes = self.memory_bytes = self.dead_memory_bytes = 0
+        self.waiting = self.records = self.record_bytes = self.record_memory_bytes = 0
         return parts
 
     def leave(self, message_id: int, message: Message) -> None:
@@ -254,7 +276,12 @@ class Queue:
         elif state == DELAYED:
             self.delayed.discard(message_id)
             self._unindex(message_id, message)
-        else:
+        elif state == DEAD:
             self.dead.remove(message_id)
             self.dead_by_age.remove(message.since_ms * _ID_RANGE + message_id)
+            self._unindex(message_id, message)
+        else:
+            self.waiting -= state == WAITING
+            self.records -= state != WAITING
+            self._group_index().remove("", state, message_id)
             self._unindex(message_id, message)

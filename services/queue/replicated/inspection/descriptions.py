@@ -9,8 +9,10 @@ from mufakat_server.raft.payload_refs import Listed
 
 from ..delivery.views import LimitName
 
-#: The name of a message's state in the API.
-StateName = Literal["ready", "in_flight", "delayed", "dead"]
+#: The name of a message's state in the API. `ended` stands for all records, also those of dead letters.
+StateName = Literal[
+    "ready", "in_flight", "delayed", "dead", "waiting", "done", "cancelled", "expired", "purged", "skipped", "ended"
+]
 
 
 class Settings(Struct):
@@ -39,6 +41,8 @@ class Settings(Struct):
     group_concurrency: int
     group_per_second: float
     group_burst: int
+    #: Null if the queue remembers only the jobs that have their own `keep`.
+    keep: float | None
 
 
 class QueueState(Struct, kw_only=True):
@@ -51,6 +55,10 @@ class QueueState(Struct, kw_only=True):
     in_flight: int
     delayed: int
     dead: int
+    #: Final messages that wait for their batch.
+    waiting: int
+    #: Records of ended jobs, which stay for their `keep`.
+    records: int
     #: Dead letters of this queue that are now messages of its `dead_letter_queue`.
     dead_elsewhere: int
     #: Age of the oldest ready message.
@@ -72,6 +80,8 @@ class QueueState(Struct, kw_only=True):
     #: The size of the rates and holds of its message groups. It counts towards `max_bytes`, but not in `bytes`.
     rate_bytes: int
     dead_bytes: int
+    #: The part of `bytes` that the records and their results take.
+    record_bytes: int
     #: The used share of the space for its dead letters. Above 1, the queue refuses sends.
     dead_fullness: float
     enqueued_total: int
@@ -86,6 +96,8 @@ class QueueState(Struct, kw_only=True):
     moved_total: int
     #: Runs of schedules that were skipped, because an earlier message still reserved their `dedup_id`.
     skipped_runs_total: int
+    #: Finished jobs whose result could not be stored.
+    results_missing_total: int
     settings: Settings
 
 

@@ -11,7 +11,7 @@ states are listed by id. In-flight ids are stored unsorted, so each page require
 import json
 import re
 from collections.abc import Iterable, Iterator
-from heapq import heapify, heappop
+from heapq import heapify, heappop, merge
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -24,8 +24,9 @@ from ..delivery import group_views, views
 from ..delivery.views import HELD_UP, LimitName, Place
 from ..indexes.queue import Queue
 from ..model.details import NO_DETAILS, Failure
+from ..model.jobs import NO_JOB
 from ..model.limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
-from ..model.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Message
+from ..model.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, RECORD_STATES, Message
 from ..model.settings import QueueSettings
 from ..storage import by_group
 from ..storage.store import QueueStore
@@ -36,9 +37,15 @@ SCANNED_MAX = 10_000
 #: Maximum number of payloads that one search reads from disk.
 UNCHECKED_MAX = 2_000
 #: The state names in the API, indexed by `State`.
-STATES: tuple[StateName, ...] = ("ready", "delayed", "in_flight", "dead")
+STATES: tuple[StateName, ...] = (
+    "ready", "delayed", "in_flight", "dead", "waiting", "done", "cancelled", "expired", "purged", "skipped", "ended",
+)  # fmt: skip
 
 _CURSOR = re.compile(r"(?:([0-9])\.([012])\.)?([1-9][0-9]{0,18})")
+
+
+def states_named(name: StateName) -> tuple[int, ...]:
+    return RECORD_STATES if name == "ended" else (STATES.index(name),)
 
 
 def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_DEFAULT) -> QueueState:
@@ -57,8 +64,10 @@ def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_D
         in_flight=len(queue.in_flight),
         delayed=len(queue.delayed),
         dead=len(queue.dead),
+        waiting=queue.waiting,
+        records=queue.records,
         dead_elsewhere=dead_elsewhere(store, queue),
-        oldest_age_s=_seconds_since(oldest_ready_ms(store, queue), now_ms),
+        oldest_age_s=seconds_since(oldest_ready_ms(store, queue), now_ms),
         oldest_running_s=oldest_running_s(queue, now_ms),
         longest_snoozed_s=None if snoozed is None else snoozed[0] / 1000,
         longest_snoozed_id=None if snoozed is None else str(snoozed[1]),
@@ -69,6 +78,7 @@ def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_D
         bytes=queue.shown_bytes,
         rate_bytes=queue.rate_bytes(store.version),
         dead_bytes=queue.dead_bytes,
+        record_bytes=queue.record_bytes,
         dead_fullness=0.0 if dead_usage is None else dead_usage.ratio,
         enqueued_total=counters.enqueued,
         delivered_total=counters.delivered,
@@ -80,6 +90,7 @@ def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_D
         purged_total=counters.purged,
         moved_total=counters.moved,
         skipped_runs_total=counters.skipped_runs,
+        results_missing_total=counters.results_missing,
         settings=_settings(queue.settings, max_bytes, store.version),
     )
 
@@ -142,15 +153,15 @@ def dead_letters(store: QueueStore, queue: Queue) -> int:
 def oldest_ready_s(store: QueueStore, name: str, now_ms: int) -> float:
     """Returns the age of the oldest ready message of a queue, or 0 if no message is ready."""
     queue = store.queues.get(name)
-    return 0 if queue is None else _seconds_since(oldest_ready_ms(store, queue), now_ms) or 0
+    return 0 if queue is None else seconds_since(oldest_ready_ms(store, queue), now_ms) or 0
 
 
 def oldest_running_s(queue: Queue, now_ms: int) -> float | None:
     """Returns the age of the oldest delivery that has not ended, or None. An extension does not reset the age."""
-    return _seconds_since(next(iter(queue.running.values()), None), now_ms)
+    return seconds_since(next(iter(queue.running.values()), None), now_ms)
 
 
-def _seconds_since(time_ms: int | None, now_ms: int) -> float | None:
+def seconds_since(time_ms: int | None, now_ms: int) -> float | None:
     return None if time_ms is None else max(0, now_ms - time_ms) / 1000
 
 
@@ -200,6 +211,7 @@ def _settings(settings: QueueSettings, max_bytes: int, version: int) -> Settings
         group_concurrency=settings.group_concurrency,
         group_per_second=settings.group_per_second,
         group_burst=settings.group_burst,
+        keep=settings.keep_ms / 1000 or None,
     )
 
 
@@ -251,7 +263,7 @@ def peek(
             break
         last = cursor
         message = store.messages.get(cursor.msg_id)
-        if group and message is not None and (message.group != group or STATES[message.state] != state):
+        if group and message is not None and (message.group != group or message.state not in states_named(state)):
             continue
         if message is not None and not _is_expired(store, message, now_ms):
             details = message.details or NO_DETAILS
@@ -322,8 +334,8 @@ def _cursors(store: QueueStore, queue: Queue, state: StateName, after: Place | N
             yield Place(message_id, HELD_UP, position=position)
     elif state == "ready":
         yield from views.places(store.dispatcher, queue, after)
-    elif group:
-        yield from map(Place, by_group.ids(queue, group, STATES.index(state), after_id))
+    elif group or state not in ("dead", "delayed"):
+        yield from map(Place, merge(*[by_group.ids(queue, group, each, after_id) for each in states_named(state)]))
     else:
         yield from map(Place, (queue.dead if state == "dead" else queue.delayed).after(after_id))
 
@@ -340,7 +352,7 @@ def _add_to(page: Page, store: QueueStore, message_id: int, message: Message, no
     due_in_ms = message.due_ms - (DATED_MS + wall_ms if message.due_ms > DATED_MS else now_ms)
     queue, consumer, details = store.queues[message.queue], message.consumer, message.details or NO_DETAILS
     expires_ms = queue.expires_ms(message, store.version)
-    running_s = _seconds_since(queue.running.get(message_id), now_ms)
+    running_s = seconds_since(queue.running.get(message_id), now_ms)
     if isinstance(payload := message.payload, PayloadRef):
         page.on_disk.append((message_id, int(payload)))
         payload = b""
@@ -359,14 +371,14 @@ def _add_to(page: Page, store: QueueStore, message_id: int, message: Message, no
             running_s=UNSET if running_s is None else running_s,
             snoozed_s=max(0, message.snoozed_for_ms(now_ms)) / 1000 if details.snoozed_ms else UNSET,
             group=details.group or UNSET,
-            dedup_id=details.dedup_id or UNSET,
+            dedup_id=details.dedup_id or (details.job or NO_JOB).dedup_id or UNSET,
             headers=Raw(details.headers) if details.headers else UNSET,
             source=details.source or UNSET,
-            failed=UNSET if details.failure is None else _failed(details.failure, now_ms),
+            failed=UNSET if details.failure is None else failed_of(details.failure, now_ms),
         )
     )
 
 
-def _failed(failure: Failure, now_ms: int) -> Failed:
+def failed_of(failure: Failure, now_ms: int) -> Failed:
     ago_s = max(0, now_ms - failure.at_ms) / 1000
     return Failed(ago_s, failure.consumer or None, failure.node or None, failure.text or None)

@@ -14,7 +14,12 @@ from collections import deque
 from functools import partial
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DELIVERY_FACTS_SINCE, RUNNING_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    BACKOFF_SINCE,
+    DELIVERY_FACTS_SINCE,
+    JOBS_SINCE,
+    RUNNING_SINCE,
+)
 
 from ..admission.capacity import too_many_in_flight
 from ..delivery.dispatcher import Batch
@@ -25,6 +30,7 @@ from ..model.limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
 from ..model.messages import IN_FLIGHT, SUSPECT_UNANSWERED, Consumer, Message
 from ..model.queue_sets import QueueSet
 from ..model.results import DeliveryResult, DequeueResult
+from ..storage.records import keep_ms_of
 from ..storage.store import QueueStore
 from . import transitions
 
@@ -98,7 +104,7 @@ class Dequeuer:
                 delivered = delivered.first_delivered(wall_ms)
             store.move(queue, message_id, message, delivered)
             result = self._on_delivered(context, queue, message_id, delivered)
-            messages.append(result if message.details is None else with_content(result, message))
+            messages.append(result if message.details is None else with_content(store, result, message))
             is_counted = command.several or (dispatcher.usage.has_limits and dispatcher.is_limited(queue.name))
             if is_counted and not dispatcher.on_delivered(context, batch, queue, message):
                 break
@@ -176,6 +182,8 @@ class Dequeuer:
             result["age_s"] = (store.time_ms - delivered.enqueued_ms) / 1000
             if 0 < queue.settings.max_deliveries <= delivered.deliveries:
                 result["last_attempt"] = True
+        if store.tracked and (keep_ms := keep_ms_of(queue, delivered)):
+            result["keep"] = keep_ms / 1000
         return result
 
     def pop(self, context: ApplyContext, command: Pop) -> DequeueResult:
@@ -187,7 +195,7 @@ class Dequeuer:
         if not (found := dispatcher.next_message(batch)):
             return nothing_for(command)
         message_id, message = found
-        store.remove(queue, message_id, message, "acknowledged")
+        store.remove(queue, message_id, message, "popped")
         if dispatcher.usage.has_limits and dispatcher.is_limited(queue.name):
             dispatcher.on_delivered(context, batch, queue, message)
         queue.counters.delivered += 1
@@ -202,22 +210,33 @@ class Dequeuer:
         }
 
 
-def with_content(delivery: DeliveryResult, message: Message) -> DeliveryResult:
-    """Adds the payload, group and headers. Sets `suspect` if the message may have crashed its consumers."""
+def with_content(store: QueueStore, delivery: DeliveryResult, message: Message) -> DeliveryResult:
+    """Adds the payload and the texts of the details. Sets `suspect` if the message may have crashed its consumers."""
     result: DeliveryResult = {**delivery, "payload": message.payload}
+    if (details := message.details) is None:
+        return result
     # The group and the age have the same log version.
-    if message.details is not None and message.details.group and "age_s" in delivery:
-        result["group"] = message.details.group
-    if message.details is not None and message.details.headers:
-        result["headers"] = message.details.headers
-    if message.details is not None and message.details.unanswered == SUSPECT_UNANSWERED:
+    if details.group and "age_s" in delivery:
+        result["group"] = details.group
+    if details.headers:
+        result["headers"] = details.headers
+    if details.unanswered == SUSPECT_UNANSWERED:
         result["suspect"] = True
+    if details.job is not None and details.job.batch:
+        batch = store.batches[details.job.batch]
+        result["batch"] = batch.name
+        if details.job.place >= batch.final_count:
+            result["member"] = batch.keys[details.job.place]
+    if details.source and store.version >= JOBS_SINCE and message.is_forwarded:
+        result["source"] = details.source
+        if message.cause:
+            result["failure"] = message.cause
     return result
 
 
-def repeated(stored: DeliveryResult, message: Message, now_ms: int) -> DeliveryResult:
+def repeated(store: QueueStore, stored: DeliveryResult, message: Message, now_ms: int) -> DeliveryResult:
     """Returns a stored delivery for a retried request."""
-    result = with_content(stored, message)
+    result = with_content(store, stored, message)
     if "age_s" in result:
         result["age_s"] = (now_ms - message.enqueued_ms) / 1000
     return result
@@ -229,6 +248,11 @@ def without_content(result: DeliveryResult) -> DeliveryResult:
     kept.pop("group", None)
     kept.pop("headers", None)
     kept.pop("suspect", None)
+    if "batch" in kept or "source" in kept:
+        kept.pop("batch", None)
+        kept.pop("member", None)
+        kept.pop("source", None)
+        kept.pop("failure", None)
     return kept
 
 

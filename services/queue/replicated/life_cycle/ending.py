@@ -1,7 +1,5 @@
 """Applies the commands that end or extend a delivery, and those that cancel messages."""
 
-import msgspec
-
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import CANCELLED_EXTEND_SINCE, CANCELLED_THEN_SINCE
@@ -10,7 +8,8 @@ from ..admission.capacity import Capacity
 from ..delivery.views import QUEUE
 from ..indexes.queue import Queue
 from ..model import commands
-from ..model.messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message
+from ..model.jobs import Returned
+from ..model.messages import DEAD, IN_FLIGHT, Message
 from ..model.results import (
     AckBatchResult,
     AckItemResult,
@@ -22,7 +21,7 @@ from ..model.results import (
     NackResult,
 )
 from ..storage.store import QueueStore
-from . import delays, transitions
+from . import delays, results, transitions
 from .arrivals import NewMessages
 
 
@@ -47,6 +46,8 @@ class Finisher:
 
     def ack(self, context: ApplyContext, command: commands.Ack) -> CommandResult:
         error = self._acknowledge(command.msg_id, command.receipt)
+        if command.returned and error is None:
+            results.keep_result(self._store, command.msg_id, Returned(*command.returned))
         return {"ok": True} if error is None else {**error}
 
     def _acknowledge(self, message_id: int, receipt: str | None) -> ErrorResult | None:
@@ -72,21 +73,26 @@ class Finisher:
         if error is not None:
             return {**error}
         self._acknowledge(command.msg_id, command.receipt)
-        return new.enqueue(self._store, context)
+        result = new.enqueue(self._store, context)
+        if command.returned:
+            results.keep_result(self._store, command.msg_id, Returned(*command.returned))
+        return result
 
     def ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> AckBatchResult:
-        results: list[AckItemResult] = []
+        items: list[AckItemResult] = []
         reason = None
         context.spend(len(command.messages))
         for message_id, receipt in command.messages:
             if (error := self._acknowledge(message_id, receipt)) is None:
-                results.append({"msg_id": str(message_id), "ok": True})
+                if command.returned and (returned := command.returned[len(items)]):
+                    results.keep_result(self._store, message_id, Returned(*returned))
+                items.append({"msg_id": str(message_id), "ok": True})
             else:
                 reason = reason or error["reason"]
-                results.append({"msg_id": str(message_id), "ok": False, "reason": error["reason"]})
+                items.append({"msg_id": str(message_id), "ok": False, "reason": error["reason"]})
         if reason is None:
-            return {"ok": True, "results": results}
-        return {"ok": False, "reason": reason, "results": results}
+            return {"ok": True, "results": items}
+        return {"ok": False, "reason": reason, "results": items}
 
     def nack(self, context: ApplyContext, command: commands.Nack, *, is_abandoned: bool = False) -> NackResult:
         message = current_delivery(self._store, command.msg_id, command.receipt)
@@ -146,7 +152,9 @@ class Finisher:
             return {"ok": False, "reason": "message_cancelled"}
         if self._store.is_purged(command.msg_id, message):
             return {"ok": False, "reason": "not_in_flight"}
-        transitions.extend(self._store, queue, command.msg_id, message, due_ms, command.last_attempt)
+        transitions.extend(
+            self._store, queue, command.msg_id, message, due_ms, command.last_attempt, command.progress
+        )
         return {"ok": True, "expires_in_s": visibility_ms / 1000}
 
     def reject(self, context: ApplyContext, command: commands.Reject) -> CommandResult:
@@ -174,13 +182,10 @@ class Finisher:
         if message is None or name not in ("", message.queue) or self._store.is_leftover(message_id, message):
             return "not_found"
         queue = self._store.queues[message.queue]
-        if message.state == IN_FLIGHT:
-            self._store.move(queue, message_id, message, msgspec.structs.replace(message, expires_ms=CANCELLED_MS))
-            return "in_flight"
-        if self._store.is_expired(queue, message):
-            # The message has expired and only waits for its deadline.
+        if message.is_record or (message.state != IN_FLIGHT and self._store.is_expired(queue, message)):
+            # The message has ended and only waits for its deadline.
             return "not_found"
         if message.state == DEAD:
             return "dead" if name else "not_found"
-        self._store.remove(queue, message_id, message, "cancelled")
-        return "cancelled"
+        transitions.cancel(self._store, queue, message_id, message)
+        return "in_flight" if message.state == IN_FLIGHT else "cancelled"

@@ -21,7 +21,7 @@ class Sender:
         self._capacity = capacity
 
     def enqueue(self, context: ApplyContext, command: commands.Enqueue) -> EnqueueResult:
-        if command.group or command.dedup_id or command.headers or command.date_ms:
+        if command.group or command.dedup_id or command.headers or command.date_ms or command.tracking:
             return self._enqueue_with_more(context, command)
         error = self._capacity.check_one(command.queue, len(command.payload))
         if error is not None:
@@ -50,7 +50,7 @@ class Sender:
             return {"ok": False, "reason": "queue_gone"}
         if command.dates_ms:
             messages = delays.with_dates(context, messages)
-        if command.more:
+        if command.more or command.tracking:
             new = NewMessages(context, messages)
             error = new.admit(self._store, self._capacity)
             return new.enqueue(self._store, context) if error is None else {**error}

@@ -12,6 +12,7 @@ from mufakat_server.services.base.replicated.versions import (
     ARRIVAL_SINCE,
     DEAD_MARK_SINCE,
     FAILURES_SINCE,
+    JOBS_SINCE,
     REQUEUE_SINCE,
     UNANSWERED_SINCE,
 )
@@ -21,9 +22,10 @@ from ..delivery import views
 from ..indexes.queue import Queue
 from ..model.commands import Nack
 from ..model.details import NO_DETAILS, Failure, shared
-from ..model.messages import DEAD, DELAYED, ENDLESS_MS, IN_FLIGHT, READY, SUSPECT_UNANSWERED, Message
+from ..model.messages import CANCELLED_MS, DEAD, DELAYED, ENDLESS_MS, IN_FLIGHT, READY, SUSPECT_UNANSWERED, Message
 from ..model.results import RequeuedState
 from ..storage.store import QueueStore
+from . import results
 
 #: The reason in a dead letter whose last attempt timed out. Snapshots store it.
 LAST_ATTEMPT_REASON = "the consumer crashed or disconnected during the last attempt"
@@ -32,12 +34,20 @@ TTL_REASON = "the message's ttl ended after its job had started"
 
 
 def extend(
-    store: QueueStore, queue: Queue, message_id: int, message: Message, due_ms: int, last_attempt: bool | None = None
+    store: QueueStore,
+    queue: Queue,
+    message_id: int,
+    message: Message,
+    due_ms: int,
+    last_attempt: bool | None = None,
+    progress: bytes = b"",
 ) -> None:
     """Makes the visibility timeout of an in-flight message end at `due_ms`."""
     extended = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
     if last_attempt is not None:
         extended = extended.with_details(last_attempt_receipt=message.receipt if last_attempt else 0)
+    if progress:
+        extended = results.with_progress(store, queue, extended, progress)
     store.move(queue, message_id, message, extended)
 
 
@@ -124,6 +134,14 @@ def snooze(store: QueueStore, context: ApplyContext, queue: Queue, message: Mess
     return "delayed"
 
 
+def cancel(store: QueueStore, queue: Queue, message_id: int, message: Message) -> None:
+    """Removes a message. One that is in flight stays until its delivery ends."""
+    if message.state == IN_FLIGHT:
+        store.move(queue, message_id, message, replace(message, expires_ms=CANCELLED_MS))
+    else:
+        store.remove(queue, message_id, message, "cancelled")
+
+
 def _discard(store: QueueStore, queue: Queue, message_id: int, message: Message) -> RequeuedState:
     """Removes a message that was cancelled or has expired during its delivery."""
     if message.is_cancelled:
@@ -135,8 +153,15 @@ def _discard(store: QueueStore, queue: Queue, message_id: int, message: Message)
 
 def _with_failure(context: ApplyContext, message: Message, failure: Failure) -> Message:
     if context.version >= DEAD_MARK_SINCE and message.details is not None and message.details.source:
-        message = message.with_details(is_dead_letter=message.is_dead_letter)
+        message = _with_cause(context, message).with_details(is_dead_letter=message.is_dead_letter)
     return message.with_details(failure=failure)
+
+
+def _with_cause(context: ApplyContext, message: Message) -> Message:
+    """Saves the reason of a forwarded dead letter, before a new failure replaces it."""
+    if context.version >= JOBS_SINCE and message.is_forwarded:
+        return message.with_details(cause=shared(message.cause))
+    return message
 
 
 def dead_letter(
@@ -151,6 +176,8 @@ def dead_letter(
 ) -> None:
     """Makes a message a dead letter, in the `dead_letter_queue` if possible and otherwise in its own queue."""
     dead = message.moved(DEAD, 0, message.receipt, message.deliveries)
+    if message.details is not None and message.details.source:
+        dead = _with_cause(context, dead)
     if reason or context.version >= FAILURES_SINCE:
         since_ms = context.time_ms if context.version >= AGES_SINCE else 0
         dead = dead.with_details(
@@ -190,6 +217,10 @@ def _keep_dead(
     store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, message: Message, dead: Message
 ) -> None:
     queue.counters.dead_lettered += 1
+    if message_id in store.awaited:
+        store.ended.append(message_id)
+    if store.tracked and (queue.settings.keep_ms or message.job is not None) and not message.is_forwarded:
+        dead = dead.with_job(started_ms=queue.running.get(message_id, 0), attempts=dead.deliveries)
     if not _forward_dead_letter(store, context, queue, message_id, message, dead):
         store.move(queue, message_id, message, dead)
 
@@ -219,7 +250,7 @@ def _forward_dead_letter(
 
 
 def on_due(store: QueueStore, context: ApplyContext, message_id: int) -> None:
-    """Handles a deadline of a message: the end of its visibility timeout, its delay or its TTL."""
+    """Handles a deadline of a message: the end of its visibility timeout, its delay, its TTL or its `keep`."""
     message = store.messages.get(message_id)
     assert message is not None, message_id
     if store.is_leftover(message_id, message):
@@ -230,6 +261,8 @@ def on_due(store: QueueStore, context: ApplyContext, message_id: int) -> None:
         requeue(store, context, queue, message_id, message, is_late=True)
     elif message.state == DELAYED and message.due_ms <= context.time_ms:
         end_delay(store, context, queue, message_id, message)
+    elif message.is_record:
+        store.remove(queue, message_id, message, "expired")
     else:
         expire(store, context, queue, message_id, message)
 

@@ -15,6 +15,7 @@ from mufakat_server.common.wire import Packed
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.subjects import numbered, public
 
+from .jobs import Returned, Tracking
 from .queue_sets import QueueSet, Source
 from .results import (
     AckBatchResult,
@@ -33,6 +34,7 @@ More = tuple[str, str, bool, bytes]
 _new_fields = attrgetter("queue", "payload", "priority", "delay_ms", "ttl_ms")
 _more = attrgetter("group", "dedup_id", "until_done", "headers")
 _until_started = attrgetter("until_started")
+_tracking = attrgetter("tracking")
 _NO_MORE: More = ("", "", False, b"")
 
 
@@ -42,7 +44,7 @@ class Enqueue(Command[EnqueueResult], frozen=True):
     OP = "enq"
     DESCRIPTION = Description("queue.enq", "queue")
     FIELDS_SINCE: ClassVar = {
-        "group": 7, "dedup_id": 7, "until_done": 7, "headers": 7, "date_ms": 8, "until_started": 21,
+        "group": 7, "dedup_id": 7, "until_done": 7, "headers": 7, "date_ms": 8, "until_started": 21, "tracking": 25,
     }  # fmt: skip
     queue: str
     payload: bytes
@@ -61,6 +63,7 @@ class Enqueue(Command[EnqueueResult], frozen=True):
     date_ms: int = 0
     #: Only with `until_done`: duplicates are not dropped while this message is in flight.
     until_started: bool = False
+    tracking: Tracking | None = None
 
 
 class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
@@ -68,7 +71,7 @@ class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
 
     OP = "enq_batch"
     DESCRIPTION = Description("queue.enq_batch", "messages")
-    FIELDS_SINCE: ClassVar = {"more": 7, "begins": 7, "dates_ms": 8, "until_started": 21}
+    FIELDS_SINCE: ClassVar = {"more": 7, "begins": 7, "dates_ms": 8, "until_started": 21, "tracking": 25}
     messages: tuple[NewFields, ...]
     #: The optional fields of each message. Empty if no message has any.
     more: tuple[More, ...] = ()
@@ -78,6 +81,8 @@ class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
     dates_ms: tuple[int, ...] = ()
     #: The `until_started` of each message. Empty if it is false for all.
     until_started: tuple[bool, ...] = ()
+    #: The `tracking` of each message. Empty if it is None for all.
+    tracking: tuple[Tracking | None, ...] = ()
 
 
 class ReachDate(Command[CommandResult], frozen=True):
@@ -182,8 +187,10 @@ class Ack(Command[CommandResult], frozen=True):
 
     OP = "ack"
     DESCRIPTION = Description("queue.ack", "msg_id", numbered("message"))
+    FIELDS_SINCE: ClassVar = {"returned": 25}
     msg_id: int
     receipt: str | None = None
+    returned: Returned | None = None
 
 
 class AckBatch(Command[AckBatchResult], frozen=True):
@@ -191,8 +198,11 @@ class AckBatch(Command[AckBatchResult], frozen=True):
 
     OP = "ack_batch"
     DESCRIPTION = Description("queue.ack_batch", "messages", numbered("message"))
+    FIELDS_SINCE: ClassVar = {"returned": 25}
     #: Pairs of `(msg_id, receipt)`.
     messages: tuple[tuple[int, str | None], ...]
+    #: The `returned` of each message. Empty if it is None for all.
+    returned: tuple[Returned | None, ...] = ()
 
 
 class AckThen(Command[EnqueueBatchResult], frozen=True):
@@ -201,7 +211,7 @@ class AckThen(Command[EnqueueBatchResult], frozen=True):
     OP = "ack_then"
     DESCRIPTION = Description("queue.ack", "msg_id", numbered("message"))
     SINCE = 7
-    FIELDS_SINCE: ClassVar = {"dates_ms": 8, "until_started": 21}
+    FIELDS_SINCE: ClassVar = {"dates_ms": 8, "until_started": 21, "tracking": 25, "returned": 25}
     msg_id: int
     receipt: str | None
     #: See `EnqueueBatch`.
@@ -209,6 +219,8 @@ class AckThen(Command[EnqueueBatchResult], frozen=True):
     more: tuple[More, ...] = ()
     dates_ms: tuple[int, ...] = ()
     until_started: tuple[bool, ...] = ()
+    tracking: tuple[Tracking | None, ...] = ()
+    returned: Returned | None = None
 
 
 Send = Enqueue | EnqueueBatch | AckThen
@@ -218,7 +230,7 @@ def messages_of(command: Send) -> list[Enqueue]:
     """Returns each new message as the command that would enqueue it alone."""
     if isinstance(command, Enqueue):
         return [command]
-    if not command.more and not command.dates_ms:
+    if not command.more and not command.dates_ms and not command.tracking:
         return [*starmap(Enqueue, command.messages)]
     count = len(command.messages)
     rows = zip(
@@ -226,9 +238,12 @@ def messages_of(command: Send) -> list[Enqueue]:
         command.more or (_NO_MORE,) * count,
         command.dates_ms or (0,) * count,
         command.until_started or (False,) * count,
+        command.tracking or (None,) * count,
         strict=True,
     )
-    return [Enqueue(*new, *more, date_ms, until_started) for new, more, date_ms, until_started in rows]
+    return [
+        Enqueue(*new, *more, date_ms, until_started, tracking) for new, more, date_ms, until_started, tracking in rows
+    ]
 
 
 def rows_of(messages: Sequence[Enqueue]) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
@@ -238,7 +253,7 @@ def rows_of(messages: Sequence[Enqueue]) -> tuple[tuple[NewFields, ...], tuple[M
 
 
 def with_messages(command: Send, messages: list[Enqueue]) -> Send:
-    """Returns the command with a changed result of `messages_of`. No `until_started` may have changed."""
+    """Returns the command with a changed result of `messages_of`. `until_started` and `tracking` must be equal."""
     if isinstance(command, Enqueue):
         return messages[0]
     (rows, more), dates_ms = rows_of(messages), tuple(each.date_ms for each in messages)
@@ -249,6 +264,12 @@ def until_started_of(messages: Sequence[Enqueue]) -> tuple[bool, ...]:
     """Returns the field `until_started` of a batch."""
     flags = tuple(map(_until_started, messages))
     return flags if True in flags else ()
+
+
+def tracking_of(messages: Sequence[Enqueue]) -> tuple[Tracking | None, ...]:
+    """Returns the field `tracking` of a batch."""
+    tracking = tuple(map(_tracking, messages))
+    return tracking if any(tracking) else ()
 
 
 class Nack(Command[NackResult], frozen=True):
@@ -294,12 +315,14 @@ class Extend(Command[ExtendResult], frozen=True):
 
     OP = "extend"
     DESCRIPTION = Description("queue.extend", "msg_id", numbered("message"))
-    FIELDS_SINCE: ClassVar = {"last_attempt": 9}
+    FIELDS_SINCE: ClassVar = {"last_attempt": 9, "progress": 25}
     msg_id: int
     receipt: str | None = None
     visibility_ms: int = 0
     #: If true, a disconnect does not end this delivery, and a timeout makes a dead letter. None changes nothing.
     last_attempt: bool | None = None
+    #: JSON text. Empty changes nothing.
+    progress: bytes = b""
 
 
 class Reject(Command[CommandResult], frozen=True):
@@ -337,7 +360,7 @@ class Configure(Command[CommandResult], frozen=True):
         "max_dead": 1, "max_dead_bytes": 1, "dead_ttl_ms": 1, "retry_ms": 7, "retry_factor": 7, "retry_ms_max": 7,
         "dedup_window_ms": 7, "dead_letter_queue": 7, "labels": 7, "begins": 7, "concurrency": 18, "per_second": 18,
         "burst": 18, "group_concurrency": 18, "group_per_second": 18, "group_burst": 18, "unset": 19,
-        "if_version": 22,
+        "if_version": 22, "keep_ms": 25,
     }  # fmt: skip
     queue: str
     visibility_ms: int | None = None
@@ -369,6 +392,7 @@ class Configure(Command[CommandResult], frozen=True):
     unset: tuple[str, ...] = ()
     #: If not empty, the `preconditions.settings_version` that the queue must have.
     if_version: str = ""
+    keep_ms: int | None = None
 
 
 class ConfigureGroup(Command[CommandResult], frozen=True):
@@ -426,7 +450,7 @@ class Redrive(Command[SweepResult], frozen=True):
     queue: str
     #: Only messages with a lower id are affected. 0 means all current messages.
     before_id: int = 0
-    #: If not empty, only these messages are affected. Give no more ids than one log entry can requeue.
+    #: If not empty, only these messages are affected. A forwarded dead letter among them returns to its source.
     ids: tuple[int, ...] = ()
     #: Earlier entries have requeued the dead letters up to this id. If one of them fails again, it stays dead.
     after_id: int = 0

@@ -15,6 +15,7 @@ from msgspec.structs import asdict
 
 from mufakat_server.services.base.replicated.limits import text_bytes
 
+from .jobs import Job
 from .limits import (
     BUCKET_OVERHEAD_BYTES,
     DEDUP_ID_OVERHEAD_BYTES,
@@ -89,10 +90,13 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     stamp: ClassVar[int] = 0
     #: True if a message with its own TTL has started, but `deliveries` may not show it: after a drain or a move.
     has_started: ClassVar[bool] = False
+    #: The reason of a forwarded dead letter, once a failure in its dead-letter queue has replaced `failure`.
+    cause: ClassVar[str | None] = None
+    job: ClassVar[Job | None] = None
 
     def sent(self, **changes: Any) -> Details:
         """Returns the details that the sender has given, which a message keeps when it is moved or redriven."""
-        given = {"group": self.group, "dedup_id": self.dedup_id, "headers": self.headers}
+        given = {"group": self.group, "dedup_id": self.dedup_id, "headers": self.headers, "job": self.job}
         return NO_DETAILS.changed(**(given | changes), until_started=self.until_started)
 
     def changed(self, **changes: Any) -> Details:
@@ -131,6 +135,10 @@ class Details(msgspec.Struct, frozen=True, gc=False):
             history += DETAILS_OVERHEAD_BYTES
         if self.dedup_id:
             size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.dedup_id)
+        if self.job is not None:
+            size += self.job.counted_bytes
+        if self.cause:
+            size += text_bytes(self.cause)
         if (failure := self.failure) is not None:
             reason_bytes = text_bytes(failure.reason)
             excess = reason_bytes - SHORT_REASON_BYTES if reason_bytes > SHORT_REASON_BYTES else 0

@@ -14,5 +14,8 @@ DATES_TOPIC = Topic[None]("queue.dates")
 #: nothing or a message of a limited queue.
 DEQUEUED_TOPIC = Topic[tuple[Dequeue | DequeueFromSet, Sequence[DeliveryResult]]]("queue.dequeued")
 
+#: The id of a job that has ended, or the negated id of such a batch. It is emitted only for `QueueStore.awaited`.
+ENDED_TOPIC = Topic[int]("queue.ended")
+
 #: The name of a queue that can deliver more messages than before.
 READY_TOPIC = Topic[str]("queue.ready")

@@ -6,7 +6,12 @@ per-queue settings of `/queue/config`.
 """
 
 from mufakat_server.services.base.replicated.limits import Limit
-from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE, DISK_LIMIT_SINCE, HASHED_IDS_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    DEAD_KEPT_SINCE,
+    DISK_LIMIT_SINCE,
+    HASHED_IDS_SINCE,
+    JOBS_SINCE,
+)
 
 # Limits of the Raft group
 
@@ -25,6 +30,10 @@ GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
 #: Bytes added once to the length of a message's headers and other optional fields, if it has any. Measured: 100.
 DETAILS_OVERHEAD_BYTES = 100
+#: Bytes added to a message with its own `keep`, a batch, a kept id or a progress.
+JOB_OVERHEAD_BYTES = 250
+#: Bytes added to the name of a batch, to each key in it, and to the name of each of its queues.
+BATCH_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES, BATCH_QUEUE_OVERHEAD_BYTES = 1_500, 150, 100
 #: Bytes added to the length of each label (a user-defined name and value on a queue). Measured: 170.
 LABEL_OVERHEAD_BYTES = 200
 #: Memory of a queue without messages and labels. No limit counts it. Measured: 1,400, and 2,300 after its first use.
@@ -91,6 +100,12 @@ LIMITS = (
         "dedup_bytes_per_queue_max", 128 << 20, 1 << 20, 1 << 33,
         "The part of `dedup_bytes_max` that one queue may use.",
         since=HASHED_IDS_SINCE,
+    ),
+    Limit(
+        "batch_bytes_max", 512 << 20, 1 << 20, 1 << 40,
+        f"Bytes of all batches: {BATCH_OVERHEAD_BYTES:,} and the name for each batch, and {MEMBER_OVERHEAD_BYTES} "
+        "and the key for each member. A batch stays for a day after its end.",
+        since=JOBS_SINCE,
     ),
 )  # fmt: skip
 
@@ -162,6 +177,13 @@ LABEL_BYTES_MAX = 64 << 20
 #: Maximum number of characters in the `reason` of a nack or reject.
 REASON_MAX = 1_000
 
+#: Maximum size of the `progress` of a job, as JSON.
+PROGRESS_BYTES_MAX = 4 << 10
+#: Maximum number of final messages of a batch, and of batches that contain each other.
+FINALS_MAX, BATCH_DEPTH_MAX = 16, 16
+#: After this time without a change, an open batch without unfinished members fails, and an ended one is forgotten.
+BATCH_IDLE_MS = 86_400_000
+
 #: Retry backoff: the factor by which the delay grows with each delivery, and the default for the longest delay.
 RETRY_FACTOR_DEFAULT = 2.0
 RETRY_FACTOR_MAX = 100.0
@@ -216,8 +238,14 @@ DUE_BEFORE_COMMAND_MAX = 100
 EXPIRED_PER_ENTRY_MAX = 1_000
 #: Messages of a redrive, purge or delete: 12 us each.
 SWEPT_PER_ENTRY_MAX = 1_000
+#: While the group has jobs with a status or a batch, a removal counts this many times for the two limits above.
+TRACKED_COST = 4
 #: Waiting messages whose message groups are checked against changed delivery limits.
 RECHECKED_PER_ENTRY_MAX = 2_000
+#: Changes of messages and batches that follow from verdicts and cancellations (`batches.advancing`).
+BATCH_STEPS_MAX = 200
+#: The part of them that an entry does before its command.
+BATCH_STEPS_BEFORE_COMMAND_MAX = 50
 #: Idle queues that are deleted.
 FORGOTTEN_PER_ENTRY_MAX = 500
 

@@ -19,6 +19,7 @@ import msgspec
 from mufakat_server.raft.payload_refs import PayloadRef
 
 from .details import NO_DETAILS, Details
+from .jobs import NO_JOB, Job
 from .limits import CONSUMERS_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 
 #: The `expires_ms` of a message that never expires, even if its queue has a `message_ttl`.
@@ -41,13 +42,26 @@ class State(IntEnum):
     DELAYED = 1
     IN_FLIGHT = 2
     DEAD = 3
+    #: A final message that waits for its batch.
+    WAITING = 4
+    #: The other states are those of *records*: the job has ended, and is remembered until `due_ms`.
+    DONE = 5
+    CANCELLED = 6
+    EXPIRED = 7
+    PURGED = 8
+    SKIPPED = 9
+    #: The record of a dead letter that was removed.
+    BURIED = 10
 
 
 #: Plain integers for the hot path, because comparing enum members is several times slower.
-READY, DELAYED, IN_FLIGHT, DEAD = (int(state) for state in State)
+READY, DELAYED, IN_FLIGHT, DEAD, WAITING, DONE, CANCELLED, EXPIRED, PURGED, SKIPPED, BURIED = map(int, State)
+RECORD_STATES = tuple(range(DONE, BURIED + 1))
+#: The `Message.outcome` of a job that is ready, delayed or in flight.
+UNFINISHED = READY
 
 #: Why a message leaves the store. "dropped": the dead letters have exceeded a limit. "deleted": its queue is deleted.
-Exit = Literal["acknowledged", "cancelled", "purged", "expired", "dropped", "deleted"]
+Exit = Literal["acknowledged", "popped", "cancelled", "purged", "expired", "skipped", "dropped", "deleted"]
 
 
 class Consumer(msgspec.Struct, gc=False, eq=False):
@@ -109,7 +123,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     expires_ms: int
     #: A value of `State`.
     state: int
-    #: End of the delay or of the visibility timeout. A value above `DATED_MS` encodes a wall clock date.
+    #: End of the delay, of the visibility timeout or of a record. A value above `DATED_MS` encodes a wall clock date.
     due_ms: int
     #: Identifies the latest delivery. 0 if there was none since the message was enqueued, left the dead letters,
     #: or became ready after a snooze.
@@ -121,14 +135,14 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def deadline_ms(self) -> int:
-        """The next deadline of the message (end of its visibility timeout, delay or own TTL), or 0 if it has none."""
+        """The next deadline of the message (end of its visibility timeout, delay, own TTL or `keep`), or 0."""
         if self.state == IN_FLIGHT:
             return self.due_ms
         if self.state == READY or self.due_ms > DATED_MS:
             return self.expires_ms if self.expires_ms < ENDLESS_MS else 0
         if self.state == DELAYED:
             return min(self.due_ms, self.expires_ms) if self.expires_ms else self.due_ms
-        return 0
+        return self.due_ms if self.state > WAITING else 0
 
     @property
     def is_cancelled(self) -> bool:
@@ -145,6 +159,44 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         if details.is_dead_letter is not None:
             return details.is_dead_letter
         return details.source != "" and details.failure is not None and details.failure.at_ms == details.arrived_ms
+
+    @property
+    def is_forwarded(self) -> bool:
+        """Like `is_dead_letter`, but it stays true after a failure and a redrive in the dead-letter queue."""
+        details = self.details
+        return details is not None and details.source != "" and (details.cause is not None or self.is_dead_letter)
+
+    @property
+    def cause(self) -> str:
+        """Why the job of a forwarded dead letter has failed in its source queue, or "" if that is unknown."""
+        details = self.details or NO_DETAILS
+        if details.cause is not None:
+            return details.cause
+        return "" if details.failure is None else details.failure.text
+
+    @property
+    def died_ms(self) -> int:
+        """The time at which a dead letter has failed, or has arrived in its dead-letter queue."""
+        details = self.details or NO_DETAILS
+        return (details.arrived_ms if self.is_forwarded else details.since_ms) or self.enqueued_ms
+
+    @property
+    def is_record(self) -> bool:
+        return self.state > WAITING
+
+    @property
+    def outcome(self) -> int:
+        """The state of the job: `UNFINISHED`, `WAITING`, `DEAD`, or a state of records other than `BURIED`."""
+        if self.state >= DEAD:
+            return DEAD if self.state == BURIED else self.state
+        return DEAD if self.is_forwarded else UNFINISHED
+
+    @property
+    def job(self) -> Job | None:
+        return None if self.details is None else self.details.job
+
+    def with_job(self, **changes: Any) -> Message:
+        return self.with_details(job=msgspec.structs.replace(self.job or NO_JOB, **changes))
 
     @property
     def has_started(self) -> bool:
@@ -177,7 +229,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def reserved_id(self) -> str:
         """The `dedup_id` that the message reserves in its current state, or ""."""
         details = self.details
-        if details is None or self.state == DEAD or (self.state == IN_FLIGHT and details.until_started):
+        if details is None or self.state >= DEAD or (self.state == IN_FLIGHT and details.until_started):
             return ""
         return details.reserved_id
 

@@ -49,7 +49,7 @@ class SendResult(CommandResult, total=False):
 
 class EnqueueResult(SendResult, total=False):
     msg_id: str
-    #: True if nothing was enqueued, because the message `msg_id` has reserved the same `dedup_id`.
+    #: True if nothing was enqueued, because the message `msg_id` has the same `dedup_id`, or the same key in a batch.
     duplicate: bool
 
 
@@ -60,7 +60,7 @@ class EnqueueBatchResult(SendResult, total=False):
 
 
 class DeliveryResult(TypedDict):
-    """One delivered message. A stored result has an empty `payload`, and no `group`, `headers` or `suspect`."""
+    """One delivered message. A stored result has an empty `payload`, and nothing else of `with_content`."""
 
     msg_id: str
     payload: bytes | PayloadRef
@@ -77,6 +77,14 @@ class DeliveryResult(TypedDict):
     headers: NotRequired[bytes]
     #: True if the message may have crashed its consumers.
     suspect: NotRequired[bool]
+    #: The seconds for which the job and its result will be remembered.
+    keep: NotRequired[float]
+    #: The name of its batch, and its key unless it is a final message.
+    batch: NotRequired[str]
+    member: NotRequired[str]
+    #: For a forwarded dead letter: the queue in which it has failed, and why.
+    source: NotRequired[str]
+    failure: NotRequired[str]
 
 
 class DequeueResult(CommandResult, total=False):

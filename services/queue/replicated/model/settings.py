@@ -105,6 +105,8 @@ class QueueSettings(msgspec.Struct, frozen=True):
     group_burst: int = 0
     #: The optional settings that were set to their stored default. `max_bytes` has `is_max_bytes_set` instead.
     chosen: tuple[str, ...] = ()
+    #: How long a job without its own `keep` is remembered after its end. 0 means that it is not.
+    keep_ms: int = 0
 
     def is_set(self, name: str) -> bool:
         """Returns True if an optional setting is set. Older log versions did not record a choice of the default."""

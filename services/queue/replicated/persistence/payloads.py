@@ -15,11 +15,12 @@ from ..storage.store import QueueStore
 
 
 class QueuePayloads:
-    """Implements `raft.state_machine.PayloadOwner`. The key of a payload is its message id."""
+    """Implements `raft.state_machine.PayloadOwner`. The key of a payload is its message id. For a result,
+    see `RESULT_KEY`."""
 
     def __init__(self, store: QueueStore) -> None:
         self._store = store
-        self._tables = (store.messages, store.popped.table)
+        self._tables = (store.messages, store.popped.table, store.results)
 
     @property
     def large_bytes(self) -> int:
@@ -29,7 +30,7 @@ class QueuePayloads:
         return chain(*[_items(table.copy()) for table in self._tables])
 
     def get(self, key: int) -> bytes | PayloadRef | None:
-        message = self._store.messages.get(key) or self._store.popped.table.get(key)
+        message = self._store.messages.get(key) or self._store.popped.table.get(key) or self._store.results.get(key)
         return None if message is None else message.payload
 
     def release(self, key: int, ref: int) -> None:

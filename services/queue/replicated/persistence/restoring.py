@@ -13,9 +13,11 @@ from typing import Any
 from ..delivery.records import DeliveryRestorer
 from ..indexes.queue import Queue
 from ..model.details import DEFAULTS, Details, Failure, OnlyGroup, shape_of, shared
+from ..model.jobs import Job
 from ..model.limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 from ..model.messages import NOT_ARRIVED, READY, Message
 from ..storage.cutoffs import NO_CUTOFF
+from ..storage.records import RESULT_KEY
 from ..storage.store import QueueStore
 
 #: A snapshot stores a message as a list, its *row*: the id, then these fields. The last two may be missing.
@@ -111,6 +113,14 @@ class Restorer:
             fields[DETAILS - PAYLOAD] = _details_of(row[DETAILS])
         return Message(name, *fields)
 
+    def restore_results(self, rows: Iterable[list[Any]]) -> None:
+        """Call this after the messages."""
+        store = self._store
+        for key, _, payload, *_ in rows:
+            record = store.messages[message_id := key - RESULT_KEY]
+            queue = None if store.is_leftover(message_id, record) else store.queues[record.queue]
+            store.add_result(queue, message_id, payload)
+
     def finish(self) -> None:
         """Restores the message groups and their active messages. Call this after the last record."""
         for name in self._groups:
@@ -138,5 +148,9 @@ def _details_of(row: list[Any]) -> Details:
             fields["since_ms"] = at_ms
     if "source" in fields:
         fields["source"] = shared(fields["source"])
+    if "cause" in fields:
+        fields["cause"] = shared(fields["cause"])
+    if "job" in fields:
+        fields["job"] = Job(*fields["job"])
     details = shape_of(*fields)(**fields)
     return NOT_ARRIVED if details == NOT_ARRIVED else details

@@ -15,6 +15,8 @@ records are then produced lazily while the state machine keeps running.
 | `["running", queue, [id...], [time...]]` | the starts of the current deliveries, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
 | `["popped", [[id, fields of Message...]...]]` | see `PoppedPayloads` |
+| `["results", [[key, fields of Message...]...]]` | see `QueueStore.results`; after the messages |
+| `["batches", kind, ...]` | see `BatchTable.records` |
 | `["due", [queue...]]`, `["dated", [queue...]]` | the lines of the two calendars; see `QueueTimers` |
 | the order of messages, sets of queues, and limits | see `delivery.records` |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
@@ -48,6 +50,7 @@ from ..features import Features
 from ..indexes.message_table import Encoded, MessageTable
 from ..indexes.queue import Queue, QueueCounters
 from ..model.details import DEFAULTS, NO_DETAILS, Details, all_fields
+from ..model.jobs import NO_JOB
 from ..model.limits import FORGET_EVERY_MS, LARGE_PAYLOAD_BYTES
 from ..model.messages import Message
 from ..model.settings import QueueSettings
@@ -76,6 +79,7 @@ COUNTERS = QueueCounters.__struct_fields__.index("moved")
 _NO_COUNTERS = msgspec.structs.astuple(QueueCounters())
 DETAILS_ALWAYS = [*DEFAULTS].index("failure")
 _NO_DETAILS = all_fields(NO_DETAILS)
+_NO_JOB = msgspec.structs.astuple(NO_JOB)
 
 
 def records_of(store: QueueStore, features: Features, version: int = 0) -> Iterator[Record]:
@@ -113,12 +117,13 @@ def records_of(store: QueueStore, features: Features, version: int = 0) -> Itera
         _running_records(running), _dedup_records(recent), rows, of_delivery.orders(messages)
     )
     popped = _records_with_refs("popped", store.popped.table.copy())
+    jobs: Iterator[Record] = chain(_records_with_refs("results", store.results.copy()), store.batches.records())
     lines = chain(
         delivery.in_records(["due"], [*store.calendar.timers.line]),
         delivery.in_records(["dated"], [*store.dates.timers.line]),
     )
     rest: Iterator[Record] = chain(
-        features.schedules.records(), features.moves.records(), scopes, popped, lines, of_delivery.rest()
+        features.schedules.records(), features.moves.records(), scopes, popped, jobs, lines, of_delivery.rest()
     )
     if any(each.deleted for each in store.cutoffs.values()):
         return chain(heads, features.sweeps.records(), records, rest)
@@ -181,6 +186,8 @@ def _written(details: Details) -> list[Any]:
     fields: list[Any] = list(all_fields(details))
     if details.failure is not None:
         fields[DETAILS_ALWAYS] = msgspec.structs.astuple(details.failure)
+    if details.job is not None:
+        fields[-1] = _without_end([*msgspec.structs.astuple(details.job)], 0, _NO_JOB)
     return _without_end(fields, DETAILS_ALWAYS, _NO_DETAILS)
 
 
@@ -228,6 +235,10 @@ def read_into(store: QueueStore, features: Features, records: Iterable[list[Any]
             case ["popped", batch]:
                 for message_id, *fields in _with_refs(batch):
                     store.popped.add(message_id, Message(*fields))
+            case ["results", batch]:
+                restorer.restore_results(_with_refs(batch))
+            case ["batches", *_]:
+                store.batches.restore(record)
             case ["dedup", name, taken]:
                 for dedup_id, *fields in taken:
                     store.queues[name].ids.window.add_text(dedup_id, *fields)

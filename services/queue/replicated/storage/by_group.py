@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from ..delivery import group_views, views
 from ..indexes.queue import Queue
-from ..model.messages import DELAYED, IN_FLIGHT, READY, Found
+from ..model.messages import DEAD, DELAYED, IN_FLIGHT, READY, Found
 from .store import QueueStore
 
 
@@ -14,7 +14,7 @@ def count(queue: Queue, group: str, state: int) -> int:
         return group_views.ready_count(queue, group) if group else queue.ready
     if state == IN_FLIGHT:
         return group_views.in_flight_count(queue, group) if group else len(queue.in_flight)
-    if not group:
+    if not group and state <= DEAD:
         return len(queue.delayed if state == DELAYED else queue.dead)
     return 0 if queue.by_group is None else queue.by_group.count(group, state)
 
@@ -40,7 +40,7 @@ def messages(store: QueueStore, queue: Queue, group: str, states: Iterable[int])
     for state in sorted(states):
         if state == IN_FLIGHT:
             found: Iterable[int] = queue.running
-        elif group:
+        elif group or state > DEAD:
             found = ids(queue, group, state)
         elif state == READY:
             found = store.messages.existing(views.upcoming(store.dispatcher, queue))

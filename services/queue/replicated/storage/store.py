@@ -8,10 +8,15 @@ argument.
 *Details* are a message's optional fields. A *redrive* makes dead letters ready again. An *entry* is a Raft log entry.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
+from msgspec.structs import replace
+
+from mufakat_server.common.structures.large_dict import TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
+from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.key_archive import KEEP_MS
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import (
     AGES_SINCE,
@@ -27,13 +32,22 @@ from ..indexes.message_table import MessageTable
 from ..indexes.queue import Queue
 from ..model.commands import Enqueue
 from ..model.details import NO_DETAILS, Details
-from ..model.limits import GROWTH_BYTES, LARGE_PAYLOAD_BYTES, LIMITS, MESSAGE_OVERHEAD_BYTES, QUEUE_OVERHEAD_BYTES
+from ..model.jobs import NO_JOB
+from ..model.limits import (
+    GROWTH_BYTES,
+    LARGE_PAYLOAD_BYTES,
+    LIMITS,
+    MESSAGE_OVERHEAD_BYTES,
+    QUEUE_OVERHEAD_BYTES,
+    TRACKED_COST,
+)
 from ..model.messages import (
     DATED_MS,
     DEAD,
     ENDLESS_MS,
     IN_FLIGHT,
     READY,
+    WAITING,
     Consumer,
     Consumers,
     Exit,
@@ -41,9 +55,11 @@ from ..model.messages import (
     new_message,
 )
 from ..model.settings import QueueSettings, labels_bytes
+from .batches import BatchTable
 from .cutoffs import NO_CUTOFF, Cutoff
 from .idle import IdleQueues
 from .popped import PoppedPayloads
+from .records import RESULT_KEY, keep_ms_of, last_outcome, record_of
 
 #: The `reserving_id` before log version `GROWTH_SINCE`. It is above all ids.
 NO_RESERVE = 1 << 64
@@ -55,6 +71,16 @@ class QueueStore:
         self.queues: dict[str, Queue] = {}
         self.messages = MessageTable()
         self.popped = PoppedPayloads()
+        #: The results of the records, by `RESULT_KEY` plus their id. A row has only a payload.
+        self.results = MessageTable()
+        #: `Job.kept_id` -> its message, which may be a leftover. Derived from the messages.
+        self.kept_ids: TextDict[int] = TextDict(starts_small=True)
+        self.batches = BatchTable()
+        #: The number of messages with a `Job`, and of queues with a `keep`.
+        self.tracked = 0
+        #: The ids for which this node wants `ENDED_TOPIC`, and those among them that have ended. Not replicated.
+        self.awaited: Container[int] = ()
+        self.ended: list[int] = []
         self.consumers = Consumers()
         #: By queue name, also for deleted queues.
         self.cutoffs: dict[str, Cutoff] = {}
@@ -122,6 +148,11 @@ class QueueStore:
         """The memory of all queues, their labels and their exceptions, without messages."""
         return len(self.queues) * QUEUE_OVERHEAD_BYTES + self.label_bytes + self.dispatcher.usage.exception_bytes
 
+    @property
+    def removal_cost(self) -> int:
+        """The share of an entry's budget that the removal of one message takes."""
+        return TRACKED_COST if self.tracked else 1
+
     def sizes_of(self, message_id: int, message: Message) -> tuple[int, int]:
         """Returns a message's `counted_bytes`, and its size for `memory_bytes_max`. With a reserve, only a long
         reason can raise the latter."""
@@ -151,6 +182,8 @@ class QueueStore:
         """Adds the details of a message to the counts, or subtracts them. `change` is 1 or -1."""
         size, history, grown, bucket = details.sizes()
         memory_bytes = size
+        if details.job is not None:
+            self.tracked += change
         if message_id >= self.reserving_id:
             memory_bytes -= history
             self.reserved_bytes -= change * grown
@@ -170,6 +203,23 @@ class QueueStore:
         queue.dead_bytes += change * size
         queue.dead_memory_bytes += change * memory_bytes
         self.changed_queues[queue] = None
+
+    def _count_record(self, queue: Queue, message_id: int, record: Message, change: int) -> None:
+        size, memory_bytes = self.sizes_of(message_id, record)
+        queue.record_bytes += change * size
+        queue.record_memory_bytes += change * memory_bytes
+
+    def add_result(self, queue: Queue | None, message_id: int, payload: bytes | PayloadRef) -> None:
+        """Stores the result of a record, which must have none. `queue` is None for a leftover."""
+        self.results.put(RESULT_KEY + message_id, result := new_message("", 0, payload, 0, 0, 0))
+        self._count_result(queue, result, 1)
+
+    def _count_result(self, queue: Queue | None, result: Message, change: int) -> None:
+        size, large_bytes = change * result.counted_bytes, change * result.large_bytes
+        self.count_bytes(queue, size, large_bytes, 0)
+        if queue is not None:
+            queue.record_bytes += size
+            queue.record_memory_bytes += size - large_bytes
 
     def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
         """Adds a message to a queue and returns its id. Pass `message_id` for a message from another queue."""
@@ -217,13 +267,19 @@ class QueueStore:
         """Moves a message to the end of another queue, as a new message with the same id."""
         self._leave(queue, message_id, message)
         queue.counters.moved += 1
+        if queue.settings.keep_ms:
+            details = details.changed(job=replace(details.job or NO_JOB, keep_ms=keep_ms_of(queue, message)))
         kept = self.requeued(context, details)
         moved = new_message(to.name, enqueued_ms, message.payload, message.priority, 0, ttl_ms, kept)
+        if (job := details.job) is not None and job.waits and not moved.is_forwarded:
+            moved = replace(moved, state=WAITING)
         if message_id < self.cutoffs.get(to.name, NO_CUTOFF).before_id:
             moved = self._spared(moved)
         if context.version >= MARKS_SINCE:
             moved = self._stamped(moved)
         self.add_one(context, to, moved, message_id)
+        if job is not None and job.batch:
+            self.batches.set_outcome(job, moved.outcome, to.name, self.time_ms)
 
     def add(
         self,
@@ -256,6 +312,7 @@ class QueueStore:
         self.count_bytes(queue, size, large_bytes, len(ids) if ids.start >= self.reserving_id else 0)
         if sizes and ids.start >= self.reserving_id:
             self.reserve_buckets(queue, sum([each[3] for each in sizes]))
+        self.tracked += sum([each is not None and each.job is not None for each in details])
         queue.counters.enqueued += len(ids)
         if ids and context.version >= MARKS_SINCE:
             queue.counters.last_arrival = self.next_id + self.last_stamp
@@ -313,6 +370,8 @@ class QueueStore:
                 queue.ids.update(message_id, old, new)
             if new.details.source:
                 self._count_for_source(message_id, new, 1)
+            if new.details.job is not None:
+                self._on_job_moved(queue, message_id, old, new)
         if old.details is not None and old.details.source:
             self._count_for_source(message_id, old, -1)
         if old.consumer is not None:
@@ -327,6 +386,14 @@ class QueueStore:
             self.changed_queues[queue] = None
         if deadline_ms := new.due_ms if new.state == IN_FLIGHT else new.deadline_ms:
             self.calendar.set(new.queue, message_id, deadline_ms)
+
+    def _on_job_moved(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
+        if old.state > WAITING:
+            self._count_record(queue, message_id, old, -1)
+        if new.state > WAITING:
+            self._count_record(queue, message_id, new, 1)
+        if (new.state >= DEAD or old.state >= DEAD) and (job := new.job) is not None and job.batch:
+            self.batches.set_outcome(job, new.outcome, queue.name, self.time_ms)
 
     def deliver_plain(
         self, queue: Queue, taken: Mapping[int, Message], due_ms: int, consumer: Consumer | None
@@ -345,21 +412,48 @@ class QueueStore:
         return delivered
 
     def remove(self, queue: Queue | None, message_id: int, message: Message, why: Exit) -> None:
-        """Removes a message. This is the only way out of the store. `queue` is None for a leftover."""
-        self.messages.remove(message_id)
-        self._leave(queue, message_id, message)
+        """Removes a message, or leaves its record. This is the only way out of the store. `queue` is None for a
+        leftover."""
+        if message_id in self.awaited:
+            self.ended.append(message_id)
+        if not self.tracked or not self._maybe_keep(queue, message_id, message, why):
+            self.messages.remove(message_id)
+            self._leave(queue, message_id, message)
         if queue is None:
             self._count_leftovers(message.queue, -1)
             return
+        if message.state > WAITING:
+            return
         match why:
-            case "acknowledged":
+            case "acknowledged" | "popped":
                 queue.counters.acknowledged += 1
-            case "cancelled" | "purged":
+            case "cancelled" | "purged" | "skipped":
                 queue.counters.purged += 1
             case "expired":
                 queue.counters.expired += 1
             case "dropped":
                 queue.counters.dead_dropped += 1
+
+    def _maybe_keep(self, queue: Queue | None, message_id: int, message: Message, why: Exit) -> bool:
+        """Turns a leaving message into its record. If it leaves none, removes what refers to it and returns False."""
+        if queue is not None and why != "deleted" and message.state <= WAITING and keep_ms_of(queue, message):
+            self.move(queue, message_id, message, record_of(queue, message_id, message, why, self.time_ms))
+            return True
+        if (job := message.job) is None:
+            return False
+        if job.kept_id and self.kept_ids.get(job.kept_id) == message_id:
+            del self.kept_ids[job.kept_id]
+        if job.batch:
+            self.batches.set_outcome(job, last_outcome(message, why), message.queue, self.time_ms)
+            self.batches.release(job.batch)
+        if message.state > WAITING and queue is not None:
+            self._count_record(queue, message_id, message, -1)
+        if (result := self.results.get(RESULT_KEY + message_id)) is not None:
+            self.results.remove(RESULT_KEY + message_id)
+            self._count_result(queue, result, -1)
+        if job.is_popped and self.time_ms - message.since_ms < KEEP_MS:
+            self.popped.keep(message_id, message.payload, self.time_ms, self.limits.in_force)
+        return False
 
     def _leave(self, queue: Queue | None, message_id: int, message: Message) -> None:
         if (message.due_ms or message.expires_ms) and (deadline_ms := message.deadline_ms):
@@ -473,7 +567,7 @@ class QueueStore:
 
     def _count_for_source(self, message_id: int, message: Message, change: int) -> None:
         """Updates `by_source`. A message that has failed again is a dead letter of its current queue instead."""
-        if message.details is not None and (source := message.details.source) and message.state != DEAD:
+        if message.details is not None and (source := message.details.source) and message.state < DEAD:
             pair = source, message.queue
             size, memory_bytes = self.bytes_by_source.pop(pair, (0, 0))
             if count := self.by_source.pop(pair, 0) + change:
@@ -498,6 +592,10 @@ class QueueStore:
             self._add_details(queue, message_id, message)
         if message.state == DEAD:
             self._count_dead(queue, message_id, message, 1)
+        elif message.is_record:
+            self._count_record(queue, message_id, message, 1)
+        if (job := message.job) is not None and job.kept_id:
+            self.kept_ids[job.kept_id] = message_id
 
     def queue(self, name: str) -> Queue:
         """Returns the queue, and creates it if necessary. Call `Capacity.make_room` before a creation."""
@@ -520,6 +618,7 @@ class QueueStore:
         if settings.dead_letter_queue != queue.settings.dead_letter_queue:
             self.count_source(queue.settings.dead_letter_queue, -1)
             self.count_source(settings.dead_letter_queue, 1)
+        self.tracked += bool(settings.keep_ms) - bool(queue.settings.keep_ms)
         queue.settings = settings
         self.changed_queues[queue] = None
 
@@ -537,6 +636,7 @@ class QueueStore:
         self.garbage += self.dispatcher.on_deleted(queue)
         self.count_source(queue.settings.dead_letter_queue, -1)
         self.label_bytes -= labels_bytes(queue.settings.labels)
+        self.tracked -= bool(queue.settings.keep_ms)
         self.forget_recent_ids(queue)
         self.changed_queues.pop(queue, None)
         self.set_due(queue, 0)

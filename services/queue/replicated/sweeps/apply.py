@@ -6,18 +6,23 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.base.replicated.versions import LIMITED_REDRIVE_SINCE, OWN_SCANS_SINCE, SWEEP_SCOPE_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    JOBS_SINCE,
+    LIMITED_REDRIVE_SINCE,
+    OWN_SCANS_SINCE,
+    SWEEP_SCOPE_SINCE,
+)
 
 from ..indexes.queue import Queue
 from ..life_cycle import delays
 from ..model.commands import ChangeDelay, Delete, Purge, Redrive
 from ..model.limits import SCANNED_PER_ENTRY_MAX, SCANNED_PER_WORK
-from ..model.messages import DEAD, DELAYED, IN_FLIGHT, READY
+from ..model.messages import DEAD, IN_FLIGHT
 from ..model.results import SweepResult, quota
 from ..storage import by_group
 from ..storage.preconditions import Mark, is_past
 from ..storage.store import QueueStore
-from . import old, steps
+from . import old, redriving, steps
 from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after, step_of
 from .state import SWEEPS_MAX, SweepRecord, Sweeps
 
@@ -104,7 +109,9 @@ def _run_step(
 def redrive(store: QueueStore, context: ApplyContext, step: Redrive, last_stamp: int | None = None) -> SweepResult:
     if context.version < LIMITED_REDRIVE_SINCE:
         return old.redrive(store, context, step)
-    return steps.redrive(store, context, step, last_stamp)
+    if step.ids and context.version >= JOBS_SINCE:
+        return redriving.redrive_chosen(store, context, step, last_stamp)
+    return redriving.redrive(store, context, step, last_stamp)
 
 
 def _delete_at_once(
@@ -117,7 +124,7 @@ def _delete_at_once(
     if result["more"]:
         queue = store.queues[step.queue]
         if context.version >= OWN_SCANS_SINCE and len(queue) <= SCANNED_PER_ENTRY_MAX:
-            waiting = by_group.messages(store, queue, "", (READY, DELAYED, DEAD))
+            waiting = by_group.messages(store, queue, "", steps.ALL_STATES - {IN_FLIGHT})
             ids = sorted([*queue.in_flight, *map(itemgetter(0), waiting)])
             context.spend(len(ids) // SCANNED_PER_WORK)
             result["after_id"] = 0
@@ -138,7 +145,8 @@ def _count(queue: Queue, step: SweepStep) -> int:
         case Purge():
             return sum(by_group.count(queue, step.group, state) for state in set(step.states))
         case Redrive():
-            return by_group.count(queue, step.group, DEAD)
+            # Only a redrive from `JOBS_SINCE` on can need several steps for its ids.
+            return len(step.ids) or by_group.count(queue, step.group, DEAD)
         case ChangeDelay():
             return len(queue.delayed)
         case Delete():

@@ -16,7 +16,7 @@ from ..model.details import NO_DETAILS
 from ..model.results import SweepResult
 from ..model.settings import QueueSettings
 from ..storage.store import QueueStore
-from . import steps
+from . import redriving, steps
 from .old_scans import has_dead
 from .scanning import step_size
 from .state import SweepRecord, Sweeps
@@ -33,14 +33,16 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
     if queue is None:
         return {"ok": True, "moved": 0, "more": False, "before_id": before_id}
     expires_ms = queue.settings.message_ttl_ms and context.time_ms + queue.settings.message_ttl_ms
-    chosen = takewhile(before_id.__gt__, steps.dead_after(store, queue, command, command.after_id))
+    chosen = takewhile(before_id.__gt__, redriving.dead_after(store, queue, command, command.after_id))
     ids = [*islice(chosen, step_size(context))]
     for message_id in ids:
         dead = kept = store.messages[message_id]
         dedup_id = (dead.details or NO_DETAILS).dedup_id
         if dedup_id and context.version < REQUEUE_SINCE and queue.ids.holders_of(dedup_id):
             kept = dead.with_details(dedup_id="")
-        store.move(queue, message_id, dead, replace(steps.redriven(store, context, kept, 0), expires_ms=expires_ms))
+        store.move(
+            queue, message_id, dead, replace(redriving.redriven(store, context, kept, 0), expires_ms=expires_ms)
+        )
     context.spend(len(ids))
     more = not command.ids and has_dead(queue, before_id)
     return {"ok": True, "moved": len(ids), "more": more, "before_id": before_id}

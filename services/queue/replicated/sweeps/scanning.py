@@ -29,7 +29,7 @@ def find(
     scans all messages instead.
     """
     found: dict[int, Message] = {}
-    own, most, scanned = by_group.messages(store, queue, group, states), step_size(context), 0
+    own, most, scanned = by_group.messages(store, queue, group, states), step_size(context) // store.removal_cost, 0
     for message_id, message in islice(own, SCANNED_PER_ENTRY_MAX):
         scanned += 1
         is_there = message.state in states and (not group or message.group == group)

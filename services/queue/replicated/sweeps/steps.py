@@ -1,4 +1,4 @@
-"""Runs the steps that remove messages for a purge or a delete, and those that requeue dead letters for a redrive.
+"""Runs the steps that remove messages for a purge or a delete. `redriving` has those of a redrive.
 
 Each log entry does one step. If its result has `"more": True`, the caller runs the command again, with the
 `after_id` and `before_id` of that result. These bound the message ids that remain to be scanned. The first step sets
@@ -8,82 +8,20 @@ With the `last_stamp` of a mark, a step also spares the messages that have enter
 """
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
-from itertools import islice, takewhile
-
-from msgspec.structs import replace
+from collections.abc import Sequence
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import OWN_SCANS_SINCE
 
 from ..indexes.queue import Queue
-from ..model.commands import Delete, Purge, Redrive
-from ..model.details import NO_DETAILS
-from ..model.messages import DEAD, DELAYED, IN_FLIGHT, READY, Exit, Message
+from ..model.commands import Delete, Purge
+from ..model.messages import Exit, State
 from ..model.results import SweepResult
-from ..storage import by_group
 from ..storage.store import QueueStore
 from . import old_scans, scanning
 from .scanning import step_size
 
-ALL_STATES = frozenset((READY, DELAYED, IN_FLIGHT, DEAD))
-
-
-def redrive(store: QueueStore, context: ApplyContext, command: Redrive, last_stamp: int | None = None) -> SweepResult:
-    """Requeues dead letters at the end of the queue, in id order. `more` is true if another step is needed.
-
-    If the next dead letter does not fit into the queue, the redrive ends, and `limit` names the exceeded setting.
-    """
-    queue = store.queues.get(command.queue)
-    before_id = command.before_id or store.next_id
-    if queue is None:
-        return {"ok": True, "moved": 0, "more": False, "before_id": before_id}
-    ids = dead_after(store, queue, command, command.after_id)
-    moved, after_id, limit = 0, command.after_id, None
-    skipped = 0
-    for message_id in list(islice(takewhile(before_id.__gt__, ids), step_size(context))):
-        dead = store.messages[message_id]
-        if (
-            dead.serial(message_id) >= before_id
-            or dead.is_stamped_after(last_stamp)
-            or store.is_purged(message_id, dead)
-        ):
-            skipped, after_id = skipped + 1, message_id
-            continue
-        if limit := queue.exceeded_limit(1, _redriven_bytes(dead), context.version):
-            break
-        store.move(queue, message_id, dead, redriven(store, context, dead, context.time_ms))
-        moved, after_id = moved + 1, message_id
-    context.spend(moved + skipped)
-    result: SweepResult = {"ok": True, "moved": moved, "more": False, "before_id": before_id}
-    if limit:
-        return {**result, "limit": limit}
-    if command.ids:
-        return result
-    more = next(dead_after(store, queue, command, after_id), before_id) < before_id
-    return {**result, "more": True, "after_id": after_id} if more else result
-
-
-def dead_after(store: QueueStore, queue: Queue, command: Redrive, after_id: int) -> Iterator[int]:
-    """Returns the ids of the dead letters that remain to be redriven, in order."""
-    if command.ids:
-        chosen = (each for each in sorted(set(command.ids)) if each in queue.dead)
-        return (each for each in chosen if command.group in ("", store.messages[each].group))
-    return by_group.ids(queue, command.group, DEAD, after_id) if command.group else queue.dead.after(after_id)
-
-
-def redriven(store: QueueStore, context: ApplyContext, dead: Message, arrived_ms: int) -> Message:
-    """Returns the record of a dead letter that is ready again."""
-    before = dead.details or NO_DETAILS
-    kept = before.sent(source=before.source, arrived_ms=arrived_ms)
-    return replace(dead, expires_ms=0, state=READY, receipt=0, deliveries=0, details=store.requeued(context, kept))
-
-
-def _redriven_bytes(dead: Message) -> int:
-    """Returns the size of a dead letter without the records of its deliveries, which a redrive removes."""
-    if dead.details is None:
-        return len(dead.payload)
-    return len(dead.payload) + dead.details.changed(failure=None, first_ms=0).counted_bytes
+ALL_STATES = frozenset(map(int, State))
 
 
 def purge(store: QueueStore, context: ApplyContext, command: Purge, last_stamp: int | None = None) -> SweepResult:
@@ -113,7 +51,7 @@ def drop_all(store: QueueStore, context: ApplyContext, command: Delete) -> Sweep
 
 def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete, ids: Sequence[int]) -> SweepResult:
     """Runs a later step of a delete. It does not touch a new queue with the same name. See `SweepRecord.ids`."""
-    name, after_id, most = command.queue, command.after_id, step_size(context)
+    name, after_id, most = command.queue, command.after_id, step_size(context) // store.removal_cost
     if ids:
         start = bisect_right(ids, after_id)
         chosen, more = ids[start : start + most], start + most < len(ids)

@@ -1,0 +1,46 @@
+"""A *record* is a message whose job has ended, and that stays for its `keep` (`batches/DESIGN.md`)."""
+
+from msgspec.structs import replace
+
+from ..indexes.queue import Queue
+from ..model.details import NO_DETAILS
+from ..model.jobs import NO_JOB
+from ..model.messages import BURIED, CANCELLED, DEAD, DONE, EXPIRED, PURGED, SKIPPED, Exit, Message
+
+#: The key of a result is this number plus the id of its job. No message id gets that high.
+RESULT_KEY = 1 << 62
+
+_OUTCOMES: dict[Exit, int] = {
+    "acknowledged": DONE, "popped": DONE, "cancelled": CANCELLED, "purged": PURGED, "deleted": PURGED,
+    "expired": EXPIRED, "skipped": SKIPPED,
+}  # fmt: skip
+
+
+def keep_ms_of(queue: Queue, message: Message) -> int:
+    """Returns how long the job is remembered after its end. 0 means that it leaves no record."""
+    job = message.job
+    return (job and job.keep_ms) or queue.settings.keep_ms
+
+
+def last_outcome(message: Message, why: Exit) -> int:
+    """Returns the outcome (`Message.outcome`) of a job whose message leaves."""
+    if message.is_record or message.outcome == DEAD:
+        return message.outcome
+    return CANCELLED if message.is_cancelled else _OUTCOMES[why]
+
+
+def record_of(queue: Queue, message_id: int, message: Message, why: Exit, now_ms: int) -> Message:
+    """Returns the record for a message that leaves now. Its `since_ms` is the end of the job."""
+    before, state = message.details or NO_DETAILS, last_outcome(message, why)
+    job, ended_ms = before.job or NO_JOB, now_ms
+    if state == DEAD:
+        state, ended_ms = BURIED, message.died_ms
+    else:
+        job = replace(job, started_ms=now_ms if why == "popped" else queue.running.get(message_id, 0))
+    if why == "popped" and message.large_bytes:
+        job = replace(job, is_popped=True)
+    details = before.changed(job=job, since_ms=ended_ms, snoozed_ms=0, unanswered=0, last_attempt_receipt=0)
+    return Message(
+        message.queue, message.payload, message.priority, message.enqueued_ms, 0, state,
+        now_ms + keep_ms_of(queue, message), 0, message.deliveries + (why == "popped"), None, details,
+    )  # fmt: skip
