@@ -20,6 +20,7 @@ from ..local.sending import check_space, shortage
 from ..replica import store_of
 from ..replicated.batches.commands import BatchResult, CancelBatch, CloseBatch, Final, OpenBatch
 from ..replicated.inspection import batches, jobs
+from ..replicated.inspection.batches import BatchSummary
 from ..replicated.life_cycle.members import unknown_batch
 from ..replicated.machine import QueueMachine
 from ..replicated.model.jobs import When
@@ -86,7 +87,7 @@ class Opened(Changed, kw_only=True):
     duplicate: bool | UnsetType = UNSET
 
 
-class BatchStatus(batches.BatchSummary, kw_only=True):
+class BatchStatus(BatchSummary, kw_only=True):
     """`running` means closed, with unfinished members. `ended` is true in the states `succeeded`, `failed` and
     `cancelled`. The members are in the order of their sends. Pass `next` as `after` to get the next page; it is
     null on the last page. With `only`, a page may be empty although more pages follow."""
@@ -106,7 +107,7 @@ class NoBatch(NotDone, kw_only=True):
 class PendingBatches(Answer, kw_only=True):
     """The batch that has been idle longest comes first."""
 
-    batches: list[batches.BatchSummary]
+    batches: list[BatchSummary]
 
 
 @queue.answers(
