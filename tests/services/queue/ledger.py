@@ -11,20 +11,24 @@ from math import inf
 from typing import Any
 
 from mufakat_server.services.base.replicated.versions import DEAD_KEPT_SINCE
+from mufakat_server.services.queue.replicated.batches.commands import CancelBatch, CloseBatch, Final, OpenBatch
 from mufakat_server.services.queue.replicated.inspection import queries
 from mufakat_server.services.queue.replicated.model import commands
 from mufakat_server.services.queue.replicated.model.details import NO_DETAILS
-from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from mufakat_server.services.queue.replicated.model.jobs import NO_TRACKING, Tracking
+from mufakat_server.services.queue.replicated.model.limits import JOB_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY, WAITING, Message
 from mufakat_server.services.queue.replicated.model.settings import QueueSettings
 from mufakat_server.services.queue.replicated.moves.commands import Move, MoveOn
 from mufakat_server.services.queue.replicated.schedules.commands import Fire
+from mufakat_server.services.queue.replicated.storage.records import RESULT_KEY
 from mufakat_server.services.queue.replicated.storage.store import QueueStore
 from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep, step_of
 from tests.services.queue.driver import Driver
 
 #: The counters of removed messages.
 REMOVALS = ("acknowledged", "purged", "expired", "dead_dropped", "moved")
-#: No message of the workload counts more bytes than this.
+#: No message of the workload counts more bytes than this, apart from its `Job`.
 MESSAGE_BYTES_MAX = 1_000
 
 
@@ -57,6 +61,15 @@ class Account:
     woken_ms: int = 0
     #: The features that had an effect on this message.
     features: set[str] = field(default_factory=set)
+    #: Its own `keep`, or that of a queue that it has left.
+    keep_ms: int = 0
+    #: The entry that has released a final message.
+    released_index: int = 0
+
+    @property
+    def tracking(self) -> Tracking:
+        """A final message has a batch, but no key."""
+        return self.sent.tracking or NO_TRACKING
 
 
 @dataclass
@@ -98,6 +111,10 @@ class Ledger:
         self.given: dict[str, dict[str, int]] = {}
         #: The queues whose dead letters exceeded their `max_bytes` before this entry.
         self._stopped: set[str] = set()
+        #: The jobs that have left a record, each with the end of its `keep`.
+        self.remembered: dict[int, tuple[Account, int]] = {}
+        #: The names of the batches that are closed.
+        self._closed: set[str] = set()
 
     @property
     def store(self) -> QueueStore:
@@ -114,6 +131,8 @@ class Ledger:
             self.driver.advance(after_ms)
             self._audit({})
             after_ms = 0
+        for account in self.present.values():
+            self.expect(account.record.state != WAITING or not self._is_due(account), "final is released", account)
 
     def apply(self, command: Any) -> None:
         self._command = command
@@ -139,13 +158,18 @@ class Ledger:
             len(store.calendar),
             len(store.consumers),
             store.reserved_bytes,
-            {name: each.bucket_reserve for name, each in store.queues.items()},
+            store.tracked,
+            {name: (each.bucket_reserve, each.record_bytes) for name, each in store.queues.items()},
         )
         return self.driver.state(), self.driver.machine.used(), derived, dict(store.leftovers)
 
     def _audit(self, answer: dict[str, Any]) -> None:
         self._begin_step(answer)
-        records = {id: each for id, each in self.store.messages.items() if id not in self._deleted}
+        stored = {id: each for id, each in self.store.messages.items() if id not in self._deleted}
+        records = {id: each for id, each in stored.items() if not each.is_record}
+        self._forget_records(stored)
+        if isinstance(self._command, CloseBatch):
+            self._closed.add(self._command.name)
         changed = [each for each in self.present.values() if records.get(each.id) != each.record]
         left = {each.id for each in changed if each.record.state == READY}
         moved = sum(records[each.id].queue != each.record.queue for each in changed if each.id in records)
@@ -162,13 +186,17 @@ class Ledger:
             if account.id not in records:
                 self._removed[account.record.queue, self._reason(account, answer, records)] += 1
                 del self.present[account.id]
+                if keep_ms := self._keep_ms(account):
+                    account.features.add("jobs")
+                    self.remembered[account.id] = account, self.driver.time_ms + keep_ms
         self._check_command(answer, records)
+        self.expect(stored.keys() - records.keys() == self.remembered.keys(), "records", self.remembered.keys())
         self._check_moves(answer, left, moved)
         self._check_sweeps()
         self.expect(records.keys() == self.present.keys(), "only accepted messages", records)
         for name in self.store.queues:
             self._check_queue(name)
-        self._check_memory(records)
+        self._check_memory(stored)
         self._stopped = set(filter(self._has_too_many_dead, self.store.queues))
 
     def _in(self, queue: str, *states: int, group: str = "") -> list[Account]:
@@ -178,13 +206,54 @@ class Ledger:
     def _settings(self, account: Account) -> QueueSettings:
         return self.store.queues[account.record.queue].settings
 
+    # Records and batches. `test_jobs_random.py` checks their details.
+
+    def _keep_ms(self, account: Account) -> int:
+        return account.keep_ms or self._settings(account).keep_ms
+
+    def _forget_records(self, stored: dict[int, Message]) -> None:
+        step = self._command if self._stepping is None else self._stepping.step
+        purges = [
+            each
+            for each in (step, *(each.step for each in self._sweeps.values()))
+            if isinstance(each, commands.Purge)
+        ]
+        for id, (account, end_ms) in list(self.remembered.items()):
+            if id not in stored:
+                is_purged = any(each.queue == account.record.queue and max(each.states) > WAITING for each in purges)
+                self.expect(is_purged or id in self._deleted or end_ms <= self.driver.time_ms, "keep", account)
+                del self.remembered[id]
+
+    def _is_due(self, final: Account) -> bool:
+        """Returns True if the batch of a final message is closed, and has no unfinished member."""
+        name = final.tracking.batch
+        members = [each for each in self.accepted if each.tracking.batch == name and each.tracking.member]
+        messages = filter(None, (self.store.messages.get(each.id) for each in members))
+        return name in self._closed and all(each.state >= DEAD or each.is_forwarded for each in messages)
+
+    def _is_cancelled_by_batch(self, account: Account) -> bool:
+        is_named = isinstance(self._command, CancelBatch) and self._command.name == account.tracking.batch
+        return is_named and account.record.state != DEAD and not account.record.is_forwarded
+
+    def _on_opened(self, command: OpenBatch, answer: dict[str, Any]) -> None:
+        (final,) = (Final(*each) for each in command.finals)
+        tracking = Tracking(final.keep_ms, batch=command.name)
+        sent = commands.Enqueue(final.queue, final.payload, ttl_ms=final.ttl_ms, group=final.group, tracking=tracking)
+        self._on_sent(sent, int(answer.get("msg_ids", [0])[0]), False)
+
     # Changed and removed messages
 
     def _on_changed(self, account: Account, new: Message) -> None:
         old, now_ms, index = account.record, self.driver.time_ms, self.driver.index
         self.expect((new.payload, new.group) == (old.payload, old.group), "content", account)
         self._removed[old.queue, "moved"] += new.queue != old.queue
-        if account.planned_ms:
+        if new.queue != old.queue:
+            account.keep_ms = self._keep_ms(account)
+        if old.state == WAITING:
+            self.expect(new.state == READY and self._is_due(account), "final is not early", account)
+            account.since_ms, account.order = now_ms, (index, inf, new.position(account.id))
+            account.expires_ms, account.released_index = account.sent.ttl_ms and now_ms + account.sent.ttl_ms, index
+        elif account.planned_ms:
             self.expect(account.planned_ms <= now_ms, "delay", account)
             account.features.add("delays")
             account.planned_ms = 0
@@ -277,6 +346,8 @@ class Ledger:
 
     def _is_expired(self, account: Account) -> bool:
         settings = self._settings(account)
+        if account.record.state == WAITING:
+            return False
         if account.expires_ms:
             return account.expires_ms <= self.driver.time_ms
         if account.planned_ms and not settings.is_sqs:
@@ -288,6 +359,7 @@ class Ledger:
     def _reason(self, account: Account, answer: dict[str, Any], records: dict[int, Message]) -> str:
         """Returns the counter that must include a message that has disappeared."""
         command, queue, state = self._command, account.record.queue, account.record.state
+        is_waiting = state in (READY, DELAYED, WAITING)
         if self._is_named(account, commands.Ack, commands.AckThen) and answer["ok"]:
             if isinstance(command, commands.AckThen):
                 account.features.add("then")
@@ -296,7 +368,9 @@ class Ledger:
             return "expired"
         if (
             (isinstance(command, commands.Purge) and self._purges_at_once(command, account))
-            or (isinstance(command, commands.Cancel) and account.id in command.msg_ids and state in (READY, DELAYED))
+            or (isinstance(command, commands.Cancel) and account.id in command.msg_ids and is_waiting)
+            or (self._is_cancelled_by_batch(account) and is_waiting)
+            or (state == WAITING and self._is_purged(account))
             or (account.is_cancelled and (self._has_returned(account) or self._is_named(account, commands.AckThen)))
             or (self._is_stepped(account) and isinstance(self._stepping.step, commands.Purge))
             or (self._is_purged(account) and self._is_replaced(account, records))
@@ -370,7 +444,7 @@ class Ledger:
                 self._on_sent(command, int(answer.get("msg_id", 0)), "duplicate" in answer)
             case commands.AckThen(messages=[fields], more=[more], dates_ms=[date_ms], until_started=[until_started]):
                 self.expect(not is_cancelled, "cancelled job sends nothing", answer)
-                sent = commands.Enqueue(*fields, *more, date_ms, until_started)
+                sent = commands.Enqueue(*fields, *more, date_ms, until_started, *command.tracking)
                 self._on_sent(sent, int(answer.get("msg_ids", [0])[0]), "duplicates" in answer, "then")
             case Fire(firings=[firing]):
                 schedule = self.driver.features.schedules.get(firing.name)
@@ -380,8 +454,16 @@ class Ledger:
                 self._on_sent(sent, id, schedule.outcome == "skipped", "schedules")
             case commands.Cancel(msg_ids=[id]) if answer["results"][0]["state"] == "in_flight":
                 self.present[id].is_cancelled = True
+            case OpenBatch():
+                self._on_opened(command, answer)
+            case CancelBatch():
+                for account in filter(self._is_cancelled_by_batch, self.present.values()):
+                    self.expect(account.record.is_cancelled, "batch is cancelled", account)
+                    account.is_cancelled = True
             case commands.Purge():
-                self.expect(not self._in(command.queue, *command.states, group=command.group), "purge", answer)
+                # The purge of the last member releases a final message.
+                left = self._in(command.queue, *command.states, group=command.group)
+                self.expect(all(each.released_index == self.driver.index for each in left), "purge", answer)
             case commands.Redrive():
                 left = self._in(command.queue, DEAD, group=command.group)
                 self.expect(not left or self._is_full(command.queue), "redrive", answer)
@@ -408,7 +490,9 @@ class Ledger:
         planned_ms = sent.date_ms or (sent.delay_ms and now_ms + sent.delay_ms)
         stored = record.queue, record.payload, record.group, (record.details or NO_DETAILS).dedup_id
         self.expect(stored == (sent.queue, sent.payload, sent.group, sent.dedup_id * sent.until_done), "content", id)
-        self.expect(record.state == (DELAYED if planned_ms else READY), "delay", record)
+        tracking = sent.tracking or NO_TRACKING
+        is_final = tracking.batch and not tracking.member
+        self.expect(record.state == (WAITING if is_final else DELAYED if planned_ms else READY), "delay", record)
         account = self.present[id] = Account(
             id,
             sent,
@@ -418,11 +502,12 @@ class Ledger:
             now_ms,
             sent.ttl_ms and now_ms + sent.ttl_ms,
             may_be_overtaken=bool(planned_ms) and not sent.queue.endswith(".fifo"),
-            features={*features},
+            features={*features, *(["jobs"] if tracking.batch else [])},
             entered_index=self.driver.index,
+            keep_ms=tracking.keep_ms,
         )
         self.accepted.append(account)
-        if sent.dedup_id and not sent.until_done:
+        if sent.dedup_id and not sent.until_done and not tracking.is_kept_id:
             self._windows[sent.queue, sent.dedup_id] = account, now_ms + self._settings(account).dedup_window_ms
 
     def _acknowledged(self) -> Account:
@@ -433,7 +518,12 @@ class Ledger:
         first, end_ms = self._windows.get((sent.queue, sent.dedup_id), (None, 0))
         if end_ms > self.driver.time_ms:
             return [first]
-        return [
+        # In the workload, a job with a kept id has its own `keep`.
+        records = [
+            each for id, (each, _) in self.remembered.items() if not self.store.is_purged(id, self.store.messages[id])
+        ]
+        kept = [each for each in (*self.present.values(), *records) if each.tracking.is_kept_id]
+        return [each for each in kept if (each.sent.queue, each.sent.dedup_id) == (sent.queue, sent.dedup_id)] + [
             each
             for each in self._in(sent.queue, READY, DELAYED, IN_FLIGHT)
             if (each.record.details or NO_DETAILS).reserved_id == sent.dedup_id
@@ -504,11 +594,11 @@ class Ledger:
     def _on_deleted(self, name: str) -> None:
         """The first step of a delete must have its whole effect."""
         self.expect(name not in self.store.queues, "delete", name)
-        gone = {each.id for each in self._in(name, READY, DELAYED, IN_FLIGHT, DEAD)}
+        gone = {each.id for each in self._in(name, READY, DELAYED, IN_FLIGHT, DEAD, WAITING)}
         for id in gone:
             self.present.pop(id).features.add("sweeps")
             self.expect(queries.find(self.store, id, self.driver.time_ms, wall_ms=0) is None, "delete", id)
-        self._deleted |= gone
+        self._deleted |= gone | {id for id, (each, _) in self.remembered.items() if each.record.queue == name}
         self._owed = {id: owed - gone for id, owed in self._owed.items()}
         self._windows = {key: window for key, window in self._windows.items() if key[0] != name}
         self._removed = Counter({key: count for key, count in self._removed.items() if key[0] != name})
@@ -533,13 +623,15 @@ class Ledger:
     # Queues
 
     def _size(self, name: str) -> tuple[int, int]:
-        live = self._in(name, READY, DELAYED, IN_FLIGHT)
+        live = self._in(name, READY, DELAYED, IN_FLIGHT, WAITING)
         return len(live), sum(each.record.counted_bytes for each in live)
 
     def _is_full(self, name: str) -> bool:
         settings, (count, size) = self.store.queues[name].settings, self._size(name)
         # The holds and rates of message groups count too.
         size += self.store.queues[name].rate_bytes(self.driver.version)
+        count += sum(each.record.queue == name for each, _ in self.remembered.values())
+        size += self.store.queues[name].record_bytes + (JOB_OVERHEAD_BYTES if self.store.tracked else 0)
         return count >= settings.max_messages or size + MESSAGE_BYTES_MAX > settings.max_bytes
 
     def _has_too_many_dead(self, name: str) -> bool:
@@ -549,14 +641,18 @@ class Ledger:
     def _refuses(self, name: str) -> bool:
         return self._is_full(name) or name in self._stopped
 
+    def _memory_of(self, id: int) -> int:
+        result = self.store.results.get(RESULT_KEY + id)
+        return self.store.sizes_of(id, self.store.messages[id])[1] + (0 if result is None else result.counted_bytes)
+
     def _check_memory(self, records: dict[int, Message]) -> None:
         store, sizes = self.store, Counter[tuple[str, bool]]()
         for id, each in records.items():
-            sizes[each.queue, each.state == DEAD] += store.sizes_of(id, each)[1]
+            sizes[each.queue, each.state == DEAD] += self._memory_of(id)
         for name, queue in store.queues.items():
             counted = queue.memory_bytes - queue.dead_memory_bytes, queue.dead_memory_bytes
             self.expect(counted == (sizes[name, False], sizes[name, True]), "memory", name)
-        leftovers = sum(store.sizes_of(id, store.messages[id])[1] for id in store.messages.existing(self._deleted))
+        leftovers = sum(map(self._memory_of, store.messages.existing(self._deleted)))
         self.expect(store.memory_bytes == sizes.total() + leftovers, "memory", store.memory_bytes)
 
     def _check_queue(self, name: str) -> None:
@@ -566,7 +662,8 @@ class Ledger:
         self.expect(queue.settings == self._known_settings.get(name), "settings", name)
         counted = {each: getattr(queue.counters, each) for each in REMOVALS}
         self.expect(counted == {each: self._removed[name, each] for each in REMOVALS}, "counters", (name, counted))
-        self.expect(queue.counters.enqueued == len(queue) + sum(counted.values()), "counters", (name, counted))
+        held = len(queue) - queue.records
+        self.expect(queue.counters.enqueued == held + sum(counted.values()), "counters", (name, counted))
         # A queue may be above a limit that was lowered, but it must not grow then.
         count_before, size_before = self._sizes.get(name, (0, 0))
         count, size = self._sizes[name] = self._size(name)

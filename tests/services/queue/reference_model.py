@@ -83,8 +83,10 @@ class ReferenceQueues:
     def _bytes(self, message: dict[str, Any]) -> int:
         """Returns the accounted size of a message. A text that is not pure ASCII counts four bytes per character."""
         texts = (message["group"], message["dedup_id"], message["source"], *message["failure"])
+        texts += (message["cause"],) if message["has_failed_again"] else ()
         size = 300 + len(message["payload"]) + 200 * bool(message["group"]) + 300 * bool(message["dedup_id"])
         size += len(message["headers"]) + 100 * bool(message["headers"] or message["source"] or message["first_ms"])
+        size += 250 * message["has_failed_again"]
         return size + sum(len(text) * (1 if text.isascii() else 4) for text in texts)
 
     def _heads(self, queue: str) -> list[dict[str, Any]]:
@@ -149,6 +151,9 @@ class ReferenceQueues:
             "headers": command.headers,
             "source": "",
             "is_dead_letter": False,
+            # Why a forwarded dead letter has failed in its source. None for other messages.
+            "cause": None,
+            "has_failed_again": False,
             "first_ms": 0,
             "unanswered": 0,
             "has_started": False,
@@ -244,6 +249,8 @@ class ReferenceQueues:
             **({"group": message["group"]} if message["group"] else {}),
             "age_s": (now_ms - message["enqueued"]) / 1000,
             **({"headers": message["headers"]} if message["headers"] else {}),
+            **({"source": message["source"]} if message["cause"] is not None else {}),
+            **({"failure": message["cause"]} if message["cause"] else {}),
             **({"suspect": True} if message["unanswered"] >= 2 else {}),
             "msg_id": str(message["id"]),
             "payload": message["payload"],
@@ -378,16 +385,27 @@ class ReferenceQueues:
         return {"deleted": bool(settings), **purged}
 
     def on_redrive(self, now_ms: int, command: commands.Redrive) -> dict[str, Any]:
-        dead = [m for m in self.messages if m["queue"] == command.queue and m["state"] == "dead"]
+        there = [m for m in self.messages if m["queue"] == command.queue]
+        dead = [m for m in there if m["state"] == "dead" or (command.ids and self._can_return(m))]
         dead = [m for m in dead if not command.ids or m["id"] in command.ids]
         result = {"ok": True, "moved": len(dead), "more": False, "before_id": self.next_id}
         fresh = {"receipt": 0, "deliveries": 0, "failure": (), "expires": 0, "first_ms": 0, "is_dead_letter": False}
         for moved, message in enumerate(sorted(dead, key=lambda m: m["id"])):
-            if limit := self._exceeded_limit(message | fresh):
+            changes = fresh
+            if message["state"] != "dead":
+                alive = {"source": "", "cause": None, "has_failed_again": False, "unanswered": 0}
+                changes = fresh | alive | {"queue": message["source"], "enqueued": now_ms}
+            if limit := self._exceeded_limit(message | changes):
                 return result | {"moved": moved, "limit": limit}
-            message.update(fresh, arrived=now_ms, since=now_ms)
+            if message["state"] != "dead":
+                self._leave_line(message)
+                self._note(message)
+            message.update(changes, arrived=now_ms, since=now_ms)
             self._requeue(message)
         return result
+
+    def _can_return(self, message: dict[str, Any]) -> bool:
+        return message["state"] != "in_flight" and message["cause"] is not None and message["source"] in self.settings
 
     def on_change_delay(self, now_ms: int, command: commands.ChangeDelay) -> dict[str, Any]:
         if command.queue not in self.settings:
@@ -545,8 +563,9 @@ class ReferenceQueues:
 
     def _note_failure(self, message: dict[str, Any], reason: str) -> None:
         message["failure"] = ((message["consumer"] or ("",))[0], reason)
+        message["has_failed_again"] = message["cause"] is not None
 
-    def _bury(self, now_ms: int, message: dict[str, Any], reason: str) -> None:
+    def _bury(self, now_ms: int, message: dict[str, Any], reason: str, is_late: bool = False) -> None:
         self._note_failure(message, reason)
         self._leave_line(message)
         message.update(state="dead", date=0, unanswered=0, since=now_ms)
@@ -555,6 +574,7 @@ class ReferenceQueues:
         to = self.settings[queue]["dead_letter_queue"]
         anew = {"first_ms": 0, "receipt": 0, "deliveries": 0}
         moved = {**message, **anew, "queue": to, "source": queue, "is_dead_letter": True}
+        moved.update(cause=reason or "it was not acknowledged in time" * is_late, has_failed_again=False)
         if to in self.settings and to != queue and not self._exceeded_limit(moved) and not self._is_stopped(to):
             message.update(moved, expires=0, arrived=now_ms)
             self._requeue(message)
@@ -636,7 +656,7 @@ class ReferenceQueues:
             pause_ms = settings["retry_ms"] * settings["retry_factor"] ** (message["deliveries"] - 1)
             delay_ms = min(pause_ms, max(settings["retry_ms"], settings["retry_ms_max"] or 3_600_000))
         if 0 < settings["max_deliveries"] <= message["deliveries"]:
-            self._bury(now_ms, message, reason)
+            self._bury(now_ms, message, reason, is_late)
             return "dead"
         if not unseen:
             is_last = message["deliveries"] + 1 == settings["max_deliveries"]

@@ -7,7 +7,10 @@ from unittest.mock import patch
 from msgspec.structs import astuple, replace
 
 from mufakat_server.services.base.replicated.versions import BACKOFF_SINCE, DEAD_KEPT_SINCE, KNOWN, STARTED_KEPT_SINCE
+from mufakat_server.services.queue.replicated.batches.commands import CancelBatch, CloseBatch, Final, OpenBatch
 from mufakat_server.services.queue.replicated.model import commands
+from mufakat_server.services.queue.replicated.model.jobs import Returned, Tracking
+from mufakat_server.services.queue.replicated.model.limits import TRACKED_COST
 from mufakat_server.services.queue.replicated.model.messages import IN_FLIGHT, State
 from mufakat_server.services.queue.replicated.model.queue_sets import QueueSet
 from mufakat_server.services.queue.replicated.model.settings import SQS_LABEL
@@ -20,13 +23,14 @@ from tests.services.queue.ledger import Ledger
 
 FEATURES = (
     "groups", "delays", "deduplication", "dead_letters", "moves", "full_queues", "then", "schedules", "sweeps",
-    "sets", "limits", "snoozes",
+    "sets", "limits", "snoozes", "jobs",
 )  # fmt: skip
 SQS = "sqs.fifo"
 QUEUES = ("jobs", SQS)
 STEPS = 400
 #: The longest delay exceeds `message_ttl` and `dead_ttl`.
 TTL_MS, DELAYS_MS = 6_000, (300, 1_000, 7_000)
+KEEP_MS = 3_000
 YEAR_MS = 365 * 86_400_000
 
 
@@ -39,6 +43,8 @@ class Workload:
         self._ledger = Ledger(Driver())
         self._ledger.driver.version = version
         self._apply = self._ledger.apply
+        #: The name of the open batch, or "".
+        self._batch = ""
 
     def run(self) -> Ledger:
         """Applies random commands, and then consumes all remaining messages."""
@@ -53,12 +59,14 @@ class Workload:
             "sets": {self._receive_from_set: 10},
             "limits": {self._limit_deliveries: 5},
             "snoozes": {self._snooze: 10},
+            "jobs": {self._open_or_end_batch: 8, self._report_progress: 2},
         }
         for feature in self._features:
             weights |= extra.get(feature, {})
         for queue in QUEUES:
             self._configure(queue)
-        with patch.object(scanning, "SWEEP_PER_ENTRY_MAX", 1 if "sweeps" in self._features else STEPS):
+        cost = TRACKED_COST if "jobs" in self._features else 1
+        with patch.object(scanning, "SWEEP_PER_ENTRY_MAX", cost * (1 if "sweeps" in self._features else STEPS)):
             for action in self._rng.choices([*weights], [*weights.values()], k=STEPS):
                 action()
         self._drain()
@@ -87,6 +95,7 @@ class Workload:
                 dedup_window_ms=2_000,
                 labels=((SQS_LABEL, "1"),) if queue == SQS else (),
                 group_concurrency=self._rng.choice((1, 2)) if "limits" in self._features and queue != SQS else None,
+                keep_ms=KEEP_MS if self._uses("jobs", 0.6) else None,
             )
         )
 
@@ -102,8 +111,31 @@ class Workload:
         new = replace(new, delay_ms=delay_ms, ttl_ms=choice((0, 0, 0, 0, delay_ms + 2_500)))
         return replace(new, date_ms=driver.time_ms + delay_ms) if delay_ms and choice((True, False)) else new
 
+    def _job(self) -> commands.Enqueue:
+        """Like `_message`, but the message may have a `keep`, a kept id or a batch."""
+        new = self._message()
+        if not self._uses("jobs", 0.6):
+            return new
+        if new.dedup_id:
+            return replace(new, until_done=False, until_started=False, tracking=Tracking(KEEP_MS, is_kept_id=True))
+        member = (self._batch, new.payload.decode()) if self._batch else ()
+        return replace(new, tracking=Tracking(self._rng.choice((0, KEEP_MS)), False, *member))
+
     def _send(self) -> None:
-        self._apply(self._message())
+        self._apply(self._job())
+
+    def _open_or_end_batch(self) -> None:
+        if self._batch:
+            self._apply(CancelBatch(self._batch) if self._rng.random() < 0.2 else CloseBatch(self._batch))
+            self._batch = ""
+            return
+        new = self._message()
+        name = new.payload.decode()
+        self._apply(OpenBatch(name, (Final(new.queue, new.payload, "ended", 0, new.ttl_ms, new.group),)))
+        self._batch = name if self._ledger.store.batches.named(name) else ""
+
+    def _report_progress(self) -> None:
+        self._apply(commands.Extend(self._rng.choice(self._in_flight() or [0]), progress=b"50"))
 
     def _receive(self) -> None:
         queue = self._rng.choice(QUEUES)
@@ -149,15 +181,15 @@ class Workload:
         if self._uses("dead_letters", 0.4):
             self._apply(commands.Reject(id))
         elif self._uses("then", 0.5):
-            fields = astuple(self._message())
-            self._apply(commands.AckThen(id, None, (fields[:5],), (fields[5:9],), (fields[9],), (fields[10],)))
+            fields = astuple(self._job())
+            self._apply(commands.AckThen(id, None, (fields[:5],), (fields[5:9],), *zip(fields[9:], strict=True)))
         elif self._ledger.driver.version >= STARTED_KEPT_SINCE and self._newer_rng.random() < 0.15:
             self._apply(commands.Nack(id, unseen=True, interrupted=self._newer_rng.random() < 0.5))
         elif self._rng.random() < 0.25:
             delay_ms = 700 if self._uses("delays", 0.5) else 0
             self._apply(commands.Nack(id, delay_ms=delay_ms, backs_off=self._ledger.driver.version >= BACKOFF_SINCE))
         else:
-            self._apply(commands.Ack(id))
+            self._apply(commands.Ack(id, returned=Returned(b"1") if self._uses("jobs", 0.5) else None))
 
     def _wait(self, after_ms: int = 0) -> None:
         self._ledger.advance(after_ms or self._rng.choice((1, 300, 700, 2_000)))
@@ -236,7 +268,10 @@ class Workload:
         ledger.expect(not running, "moves end", running)
         if "limits" in self._features:
             self._remove_limits()
-        for queue in QUEUES:
+        if self._batch:
+            self._open_or_end_batch()
+        # The last member of a batch can release a final message into a queue that was empty.
+        for queue in QUEUES * (2 if "jobs" in self._features else 1):
             self._apply(commands.Dequeue(queue, 1_000, several=True))
             while ids := self._in_flight():
                 self._apply(commands.Ack(ids[0]))
@@ -245,6 +280,7 @@ class Workload:
         for queue in QUEUES:
             if "dead_ttl_ms" not in ledger.given[queue]:
                 self._apply(commands.Purge(queue, (State.DEAD,)))
+        self._wait(KEEP_MS)
         ledger.expect(not ledger.present, "queues drain", ledger.present)
         left = ledger.store.bytes, ledger.store.reserved_bytes, len(ledger.store.consumers)
         ledger.expect(not any(left), "memory is freed", left)

@@ -22,7 +22,7 @@ def advance(store: QueueStore, context: ApplyContext, steps_max: int) -> None:
     while context.steps < steps_max:
         if table.unjudged:
             batch = table[table.unjudged.popitem(last=False)[0]]
-            if batch.needs_verdict:
+            if table.needs_verdict(batch):
                 _conclude(store, context, table.writable(batch.id))
         elif (timer := table.timers.first()) is not None and timer[0] <= context.time_ms:
             _on_idle(store, context, table.writable(timer[1]))

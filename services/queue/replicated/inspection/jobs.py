@@ -97,7 +97,8 @@ def describe(store: QueueStore, message_id: int, message: Message, now_ms: int, 
     """Returns the status without the result, which may be on disk."""
     queue, details, job = store.queues[message.queue], message.details or NO_DETAILS, message.job or NO_JOB
     is_over, batch = has_ended(message), store.batches.get(job.batch)
-    ended_ms = details.since_ms if message.is_record else message.died_ms
+    ended_ms = message.died_ms if message.outcome == DEAD else details.since_ms
+    keep_ms = message.due_ms - details.since_ms if message.is_record else keep_ms_of(queue, message)
     due_in_s = max(0, message.due_ms - (DATED_MS + wall_ms if message.due_ms > DATED_MS else now_ms)) / 1000
     return JobStatus(
         msg_id=str(message_id),
@@ -109,7 +110,7 @@ def describe(store: QueueStore, message_id: int, message: Message, now_ms: int, 
         started_ago_s=seconds_since((job.started_ms or None) if is_over else queue.running.get(message_id), now_ms),
         ended_ago_s=seconds_since(ended_ms, now_ms) if is_over else None,
         due_in_s=due_in_s if not is_over and message.state in (DELAYED, IN_FLIGHT) else None,
-        keep=keep_ms_of(queue, message) / 1000 or None,
+        keep=keep_ms / 1000 or None,
         forgotten_in_s=due_in_s if message.is_record else None,
         failed=last_failure(message, now_ms),
         progress=Raw(job.progress) if job.progress else UNSET,

@@ -28,5 +28,5 @@ def keep_result(store: QueueStore, message_id: int, returned: Returned) -> None:
 def with_progress(store: QueueStore, queue: Queue, message: Message, progress: bytes) -> Message:
     """Returns the message with the progress, or with its earlier one if the queue has no space for it."""
     job = message.job or NO_JOB
-    growth = len(progress) - len(job.progress) + (0 if job.counted_bytes else JOB_OVERHEAD_BYTES)
+    growth = len(progress) - len(job.progress) + (JOB_OVERHEAD_BYTES if message.job is None else 0)
     return message.with_job(progress=progress) if growth <= 0 or shares.can_grow(store, queue, growth) else message

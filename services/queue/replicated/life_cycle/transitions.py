@@ -24,6 +24,7 @@ from ..model.commands import Nack
 from ..model.details import NO_DETAILS, Failure, shared
 from ..model.messages import CANCELLED_MS, DEAD, DELAYED, ENDLESS_MS, IN_FLIGHT, READY, SUSPECT_UNANSWERED, Message
 from ..model.results import RequeuedState
+from ..storage.records import carried_bytes
 from ..storage.store import QueueStore
 from . import results
 
@@ -158,10 +159,13 @@ def _with_failure(context: ApplyContext, message: Message, failure: Failure) -> 
 
 
 def _with_cause(context: ApplyContext, message: Message) -> Message:
-    """Saves the reason of a forwarded dead letter, before a new failure replaces it."""
-    if context.version >= JOBS_SINCE and message.is_forwarded:
-        return message.with_details(cause=shared(message.cause))
-    return message
+    """Saves the reason and the time of a forwarded dead letter, before a new failure replaces them."""
+    if context.version < JOBS_SINCE:
+        return message
+    if message.is_forwarded:
+        return message.with_details(cause=shared(message.cause), died_ms=message.died_ms)
+    # Otherwise a failure in the millisecond of its arrival would make it look forwarded.
+    return message.with_details(is_dead_letter=False)
 
 
 def dead_letter(
@@ -235,7 +239,7 @@ def _forward_dead_letter(
     before = dead.details or NO_DETAILS
     dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
     details = before.sent(dedup_id=dedup_id, failure=before.failure, source=queue.name)
-    if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes, context.version):
+    if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes + carried_bytes(queue, dead), context.version):
         return False
     if to.dead_bytes and dead_letters.exceeded(store, to):
         return False

@@ -18,6 +18,7 @@ from mufakat_server.services.base.replicated.limits import text_bytes
 from .jobs import Job
 from .limits import (
     BUCKET_OVERHEAD_BYTES,
+    CAUSE_OVERHEAD_BYTES,
     DEDUP_ID_OVERHEAD_BYTES,
     DETAILS_OVERHEAD_BYTES,
     FAILURE_BYTES_MIN,
@@ -92,6 +93,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     has_started: ClassVar[bool] = False
     #: The reason of a forwarded dead letter, once a failure in its dead-letter queue has replaced `failure`.
     cause: ClassVar[str | None] = None
+    #: The value of `Message.died_ms`, if a `cause` or a record has replaced the other times. Otherwise 0.
+    died_ms: ClassVar[int] = 0
     job: ClassVar[Job | None] = None
 
     def sent(self, **changes: Any) -> Details:
@@ -137,8 +140,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
             size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.dedup_id)
         if self.job is not None:
             size += self.job.counted_bytes
-        if self.cause:
-            size += text_bytes(self.cause)
+        if self.cause is not None:
+            size += CAUSE_OVERHEAD_BYTES + text_bytes(self.cause)
         if (failure := self.failure) is not None:
             reason_bytes = text_bytes(failure.reason)
             excess = reason_bytes - SHORT_REASON_BYTES if reason_bytes > SHORT_REASON_BYTES else 0

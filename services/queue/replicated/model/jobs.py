@@ -41,11 +41,11 @@ class Job(Struct, frozen=True, gc=False):
 
     @property
     def counted_bytes(self) -> int:
-        """The bytes that count for the limits. The times of a record are part of `GROWTH_BYTES`."""
+        """The bytes that count for the limits."""
         size = len(self.progress) + text_bytes(self.no_result) if self.progress or self.no_result else 0
         if self.kept_id:
             size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.kept_id)
-        return size + JOB_OVERHEAD_BYTES if size or self.keep_ms or self.batch else 0
+        return size + JOB_OVERHEAD_BYTES
 
     @property
     def dedup_id(self) -> str:

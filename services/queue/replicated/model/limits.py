@@ -30,8 +30,11 @@ GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
 #: Bytes added once to the length of a message's headers and other optional fields, if it has any. Measured: 100.
 DETAILS_OVERHEAD_BYTES = 100
-#: Bytes added to a message with its own `keep`, a batch, a kept id or a progress.
-JOB_OVERHEAD_BYTES = 250
+#: Bytes added to a message with a `Job`: a `keep`, a batch, a kept id or a progress, and to each record.
+#: Measured, above the overhead and the reserve of a message: 440 for a retry with a progress, 410 for its record.
+JOB_OVERHEAD_BYTES = 450
+#: Bytes added to the first reason of a dead letter that has also failed in its dead-letter queue. Measured: 240.
+CAUSE_OVERHEAD_BYTES = 250
 #: Bytes added to the name of a batch, to each key in it, and to the name of each of its queues.
 BATCH_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES, BATCH_QUEUE_OVERHEAD_BYTES = 1_500, 150, 100
 #: Bytes added to the length of each label (a user-defined name and value on a queue). Measured: 170.

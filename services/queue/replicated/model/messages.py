@@ -178,7 +178,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def died_ms(self) -> int:
         """The time at which a dead letter has failed, or has arrived in its dead-letter queue."""
         details = self.details or NO_DETAILS
-        return (details.arrived_ms if self.is_forwarded else details.since_ms) or self.enqueued_ms
+        return details.died_ms or (details.arrived_ms if self.is_forwarded else details.since_ms) or self.enqueued_ms
 
     @property
     def is_record(self) -> bool:

@@ -15,6 +15,7 @@ from ..indexes.queue import Queue
 from ..life_cycle import transitions
 from ..model.details import NO_DETAILS, Details
 from ..model.messages import Found, Message
+from ..storage.records import carried_bytes
 from ..storage.store import QueueStore
 from .state import FailureReason, MoveRecord
 
@@ -52,7 +53,7 @@ def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureR
     # A dead letter that returns to its queue is redriven, which is the remedy for too many of them.
     if details.source != name and (dead_letters.exceeded(store, queue) or shares.exceeded(store, queue)):
         return "queue_full"
-    size = len(message.payload) + details.counted_bytes
+    size = len(message.payload) + details.counted_bytes + carried_bytes(store.queues[message.queue], message)
     return "queue_full" if queue.exceeded_limit(1, size, store.version) else queue
 
 

@@ -111,13 +111,12 @@ def records_of(store: QueueStore, features: Features, version: int = 0) -> Itera
             scopes += (["scope", queue.name, *row] for row in scope.rows(IDS_PER_RECORD))
             scopes += delivery.in_records(["skipped", queue.name], scope.skipped)
     messages = store.messages.copy()
-    has_refs = version >= PAYLOAD_FILES_SINCE
-    rows = _records_with_refs("messages", messages) if has_refs else _message_records("messages", messages.items())
+    rows = _table_records("messages", messages, version)
     records: Iterator[Record] = chain(
         _running_records(running), _dedup_records(recent), rows, of_delivery.orders(messages)
     )
     popped = _records_with_refs("popped", store.popped.table.copy())
-    jobs: Iterator[Record] = chain(_records_with_refs("results", store.results.copy()), store.batches.records())
+    jobs: Iterator[Record] = chain(_table_records("results", store.results.copy(), version), store.batches.records())
     lines = chain(
         delivery.in_records(["due"], [*store.calendar.timers.line]),
         delivery.in_records(["dated"], [*store.dates.timers.line]),
@@ -128,6 +127,11 @@ def records_of(store: QueueStore, features: Features, version: int = 0) -> Itera
     if any(each.deleted for each in store.cutoffs.values()):
         return chain(heads, features.sweeps.records(), records, rest)
     return chain(heads, records, rest, features.sweeps.records())
+
+
+def _table_records(kind: str, table: MessageTable, version: int) -> Iterator[Record]:
+    has_refs = version >= PAYLOAD_FILES_SINCE
+    return _records_with_refs(kind, table) if has_refs else _message_records(kind, table.items())
 
 
 def _running_records(running: list[tuple[str, list[int], list[int]]]) -> Iterator[list[Any]]:

@@ -69,13 +69,6 @@ class Batch(Struct, gc=False):
         return self.outcomes.find(WAITING, 0, self.final_count) >= 0
 
     @property
-    def needs_verdict(self) -> bool:
-        """After a failure, a redriven final message waits for the redrive of the members."""
-        if self.unfinished:
-            return False
-        return self.verdict != "failed" and self.has_waiting if self.verdict else self.is_closed or self.is_cancelled
-
-    @property
     def outcome(self) -> int:
         """The outcome of this batch as a member of its parent."""
         finals = self.outcomes[: self.final_count] if self.verdict else bytearray((UNFINISHED,))
@@ -134,6 +127,14 @@ class BatchTable:
         """A cancellation reaches the descendants in steps, but holds for them from its start."""
         return batch.is_cancelled or any(each.is_cancelled for each in self.lineage(batch.parent))
 
+    def needs_verdict(self, batch: Batch) -> bool:
+        """After a failure, a redriven final message waits for the redrive of the members."""
+        if batch.unfinished:
+            return False
+        if not batch.verdict:
+            return batch.is_closed or self.is_cancelled(batch)
+        return batch.has_waiting and (batch.verdict != "failed" or self.is_cancelled(batch))
+
     def writable(self, batch_id: int) -> Batch:
         """Returns a batch that no snapshot shares. Call `on_changed` after changing it."""
         batch = self._by_id[batch_id]
@@ -185,7 +186,7 @@ class BatchTable:
             batch.active_ms = now_ms
             if batch.unfinished:
                 batch.verdict, batch.ended_ms = "", 0
-            elif batch.needs_verdict:
+            elif self.needs_verdict(batch):
                 self.unjudged[batch.id] = None
             if batch.due_ms or not batch.unfinished:
                 self._set_timer(batch)

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from ..indexes.queue import Queue
 from ..model.details import NO_DETAILS
 from ..model.jobs import NO_JOB
+from ..model.limits import JOB_OVERHEAD_BYTES
 from ..model.messages import BURIED, CANCELLED, DEAD, DONE, EXPIRED, PURGED, SKIPPED, Exit, Message
 
 #: The key of a result is this number plus the id of its job. No message id gets that high.
@@ -22,6 +23,11 @@ def keep_ms_of(queue: Queue, message: Message) -> int:
     return (job and job.keep_ms) or queue.settings.keep_ms
 
 
+def carried_bytes(queue: Queue, message: Message) -> int:
+    """Returns the bytes by which a message grows when it takes the `keep` of its queue along to another one."""
+    return JOB_OVERHEAD_BYTES if queue.settings.keep_ms and message.job is None else 0
+
+
 def last_outcome(message: Message, why: Exit) -> int:
     """Returns the outcome (`Message.outcome`) of a job whose message leaves."""
     if message.is_record or message.outcome == DEAD:
@@ -30,16 +36,16 @@ def last_outcome(message: Message, why: Exit) -> int:
 
 
 def record_of(queue: Queue, message_id: int, message: Message, why: Exit, now_ms: int) -> Message:
-    """Returns the record for a message that leaves now. Its `since_ms` is the end of the job."""
+    """Returns the record for a message that leaves now. Its `since_ms` is the start of its `keep`."""
     before, state = message.details or NO_DETAILS, last_outcome(message, why)
-    job, ended_ms = before.job or NO_JOB, now_ms
+    job = before.job or NO_JOB
     if state == DEAD:
-        state, ended_ms = BURIED, message.died_ms
+        state, before = BURIED, before.changed(died_ms=message.died_ms)
     else:
         job = replace(job, started_ms=now_ms if why == "popped" else queue.running.get(message_id, 0))
     if why == "popped" and message.large_bytes:
         job = replace(job, is_popped=True)
-    details = before.changed(job=job, since_ms=ended_ms, snoozed_ms=0, unanswered=0, last_attempt_receipt=0)
+    details = before.changed(job=job, since_ms=now_ms, snoozed_ms=0, unanswered=0, last_attempt_receipt=0)
     return Message(
         message.queue, message.payload, message.priority, message.enqueued_ms, 0, state,
         now_ms + keep_ms_of(queue, message), 0, message.deliveries + (why == "popped"), None, details,

@@ -14,6 +14,7 @@ from ..model.limits import TRACKED_COST
 from ..model.messages import DEAD, IN_FLIGHT, READY, WAITING, Message
 from ..model.results import Limit, SweepResult
 from ..storage import by_group
+from ..storage.records import carried_bytes
 from ..storage.store import QueueStore
 from .scanning import is_affected, step_size
 
@@ -87,7 +88,8 @@ def _requeue(
     store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, dead: Message, to: Queue
 ) -> Limit | None:
     """Requeues a dead letter in `to`, or returns the limit that prevents it."""
-    if limit := to.exceeded_limit(1, _redriven_bytes(dead), context.version):
+    size = _redriven_bytes(dead) + (0 if to is queue else carried_bytes(queue, dead))
+    if limit := to.exceeded_limit(1, size, context.version):
         return limit
     if to is queue:
         store.move(queue, message_id, dead, redriven(store, context, dead, context.time_ms))
@@ -107,7 +109,7 @@ def dead_after(store: QueueStore, queue: Queue, command: Redrive, after_id: int)
 def redriven(store: QueueStore, context: ApplyContext, dead: Message, arrived_ms: int) -> Message:
     """Returns the record of a dead letter that is ready again, or that waits for its batch again."""
     before = dead.details or NO_DETAILS
-    kept = before.sent(source=before.source, arrived_ms=arrived_ms, cause=before.cause)
+    kept = before.sent(source=before.source, arrived_ms=arrived_ms, cause=before.cause, died_ms=before.died_ms)
     state = WAITING if before.job is not None and before.job.waits and before.cause is None else READY
     return replace(dead, expires_ms=0, state=state, receipt=0, deliveries=0, details=store.requeued(context, kept))
 
