@@ -317,14 +317,14 @@ class JobsModel:
 
     def _follow_deadline(self, job: Job) -> None:
         is_due = job.due_ms <= self.now_ms
+        # A `message_ttl` has no deadline of its own.
+        is_checked = job.expires_ms or (job.state == "delayed" and is_due)
         if job.state == "record" and is_due:
             self._remove(job, "")
         elif job.state == "in_flight" and is_due:
             self.seen["timeout"] += 1
             self._retry(job, 0, "")
-        elif (job.state in ("ready", "delayed") and 0 < job.expires_ms <= self.now_ms) or (
-            job.state == "delayed" and is_due and self._is_expired(job)
-        ):
+        elif job.state in ("ready", "delayed") and is_checked and self._is_expired(job):
             self._expire(job)
         elif job.state == "delayed" and is_due:
             self._set(job, state="ready", arrived_ms=min(job.arrived_ms, self.now_ms))

@@ -36,7 +36,8 @@ JOB_OVERHEAD_BYTES = 450
 #: Bytes added to the first reason of a dead letter that has also failed in its dead-letter queue. Measured: 240.
 CAUSE_OVERHEAD_BYTES = 250
 #: Bytes added to the name of a batch, to each key in it, and to the name of each of its queues.
-BATCH_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES, BATCH_QUEUE_OVERHEAD_BYTES = 1_500, 150, 100
+#: Measured: 1,300, at most 135, and 80.
+BATCH_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES, BATCH_QUEUE_OVERHEAD_BYTES = 1_400, 150, 100
 #: Bytes added to the length of each label (a user-defined name and value on a queue). Measured: 170.
 LABEL_OVERHEAD_BYTES = 200
 #: Memory of a queue without messages and labels. No limit counts it. Measured: 1,400, and 2,300 after its first use.
@@ -68,7 +69,7 @@ LIMITS = (
     Limit(
         "disk_bytes_max", 2 << 30, 1 << 20, 1 << 40,
         "Bytes of all messages: payloads and headers, 300 for each message, 100 more with headers, 200 for its "
-        "message group and 300 for its `dedup_id`.",
+        f"message group, 300 for its `dedup_id`, and {JOB_OVERHEAD_BYTES} for a `keep`, a batch or a progress.",
         since=DISK_LIMIT_SINCE, split_from="bytes_max",
     ),
     Limit(
