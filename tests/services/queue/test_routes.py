@@ -300,7 +300,7 @@ async def test_config_and_stats_use_the_same_setting_names_and_units(served):
     await served.ok("config", {"queue": "q", "message_ttl": 0})
     _, after = await served.get("stats", queue="q")
 
-    assert (stats["settings"], stats["bytes"], stats["dead_bytes"]) == (settings, 310, 310), "with the consumer"
+    assert (stats["settings"], stats["bytes"], stats["dead_bytes"]) == (settings, 760, 760), "with consumer and keep"
     assert peeked["messages"][0]["expires_in_s"] == 40
     assert after["settings"] == {**settings, "message_ttl": None}
 

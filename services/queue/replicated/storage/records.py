@@ -28,25 +28,25 @@ def carried_bytes(queue: Queue, message: Message) -> int:
     return JOB_OVERHEAD_BYTES if queue.settings.keep_ms and message.job is None else 0
 
 
-def last_outcome(message: Message, why: Exit) -> int:
+def last_outcome(message: Message, way_out: Exit) -> int:
     """Returns the outcome (`Message.outcome`) of a job whose message leaves."""
     if message.is_record or message.outcome == DEAD:
         return message.outcome
-    return CANCELLED if message.is_cancelled else _OUTCOMES[why]
+    return CANCELLED if message.is_cancelled else _OUTCOMES[way_out]
 
 
-def record_of(queue: Queue, message_id: int, message: Message, why: Exit, now_ms: int) -> Message:
+def record_of(queue: Queue, message_id: int, message: Message, way_out: Exit, now_ms: int) -> Message:
     """Returns the record for a message that leaves now. Its `since_ms` is the start of its `keep`."""
-    before, state = message.details or NO_DETAILS, last_outcome(message, why)
+    before, state = message.details or NO_DETAILS, last_outcome(message, way_out)
     job = before.job or NO_JOB
     if state == DEAD:
         state, before = BURIED, before.changed(died_ms=message.died_ms)
     else:
-        job = replace(job, started_ms=now_ms if why == "popped" else queue.running.get(message_id, 0))
-    if why == "popped" and message.large_bytes:
+        job = replace(job, started_ms=now_ms if way_out == "popped" else queue.running.get(message_id, 0))
+    if way_out == "popped" and message.large_bytes:
         job = replace(job, is_popped=True)
     details = before.changed(job=job, since_ms=now_ms, snoozed_ms=0, unanswered=0, last_attempt_receipt=0)
     return Message(
         message.queue, message.payload, message.priority, message.enqueued_ms, 0, state,
-        now_ms + keep_ms_of(queue, message), 0, message.deliveries + (why == "popped"), None, details,
+        now_ms + keep_ms_of(queue, message), 0, message.deliveries + (way_out == "popped"), None, details,
     )  # fmt: skip

@@ -411,12 +411,12 @@ class QueueStore:
             self.consumers.add_message(consumer, len(taken))
         return delivered
 
-    def remove(self, queue: Queue | None, message_id: int, message: Message, why: Exit) -> None:
+    def remove(self, queue: Queue | None, message_id: int, message: Message, way_out: Exit) -> None:
         """Removes a message, or leaves its record. This is the only way out of the store. `queue` is None for a
         leftover."""
         if message_id in self.awaited:
             self.ended.append(message_id)
-        if not self.tracked or not self._maybe_keep(queue, message_id, message, why):
+        if not self.tracked or not self._maybe_keep(queue, message_id, message, way_out):
             self.messages.remove(message_id)
             self._leave(queue, message_id, message)
         if queue is None:
@@ -424,7 +424,7 @@ class QueueStore:
             return
         if message.state > WAITING:
             return
-        match why:
+        match way_out:
             case "acknowledged" | "popped":
                 queue.counters.acknowledged += 1
             case "cancelled" | "purged" | "skipped":
@@ -434,17 +434,17 @@ class QueueStore:
             case "dropped":
                 queue.counters.dead_dropped += 1
 
-    def _maybe_keep(self, queue: Queue | None, message_id: int, message: Message, why: Exit) -> bool:
+    def _maybe_keep(self, queue: Queue | None, message_id: int, message: Message, way_out: Exit) -> bool:
         """Turns a leaving message into its record. If it leaves none, removes what refers to it and returns False."""
-        if queue is not None and why != "deleted" and message.state <= WAITING and keep_ms_of(queue, message):
-            self.move(queue, message_id, message, record_of(queue, message_id, message, why, self.time_ms))
+        if queue is not None and way_out != "deleted" and message.state <= WAITING and keep_ms_of(queue, message):
+            self.move(queue, message_id, message, record_of(queue, message_id, message, way_out, self.time_ms))
             return True
         if (job := message.job) is None:
             return False
         if job.kept_id and self.kept_ids.get(job.kept_id) == message_id:
             del self.kept_ids[job.kept_id]
         if job.batch:
-            self.batches.set_outcome(job, last_outcome(message, why), message.queue, self.time_ms)
+            self.batches.set_outcome(job, last_outcome(message, way_out), message.queue, self.time_ms)
             self.batches.release(job.batch)
         if message.state > WAITING and queue is not None:
             self._count_record(queue, message_id, message, -1)
