@@ -442,5 +442,5 @@ def _replica(node: Node) -> RaftNode | None:
 
 def _references(replica: RaftNode) -> list[Listed]:
     store = replica.machine.inner.store
-    messages = [*store.messages.items(), *store.popped.table.items()]
+    messages = [*store.messages.items(), *store.popped.table.items(), *store.results.items()]
     return [(key, int(message.payload)) for key, message in messages if type(message.payload) is PayloadRef]

@@ -39,8 +39,8 @@ BUGS = (
     ),
     Bug(
         "reasons_are_never_shortened",
-        f"{_QUEUE}.admission.shares:fit_reason",
-        "if growth <= 0:",
+        f"{_QUEUE}.admission.shares:fit_text",
+        "if growth <= 0 or _has_space(store, queue, growth):",
         "if True:",
         group="queue",
         symptom="the reasons of one queue's failures stop the sends of all queues",

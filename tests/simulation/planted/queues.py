@@ -129,7 +129,7 @@ BUGS = (
     ),
     Bug(
         "cancelled_message_comes_again",
-        f"{_ENDING}:Finisher._cancel_one",
+        f"{_LIFE_CYCLE}:cancel",
         "expires_ms=CANCELLED_MS",
         "expires_ms=message.expires_ms",
         group="queue",
