@@ -138,7 +138,7 @@ class Client:
                 lost.append(f"period {key:.20}")
         for queue in dict.fromkeys(self.messages.values()):
             found = set()
-            for state in ("in_flight", "delayed", "ready", "dead"):
+            for state in ("in_flight", "delayed", "ready", "dead", "waiting"):
                 found |= {
                     each["payload"] for each in await self._all("queue.peek", "messages", queue=queue, state=state)
                 }

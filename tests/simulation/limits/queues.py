@@ -3,6 +3,7 @@
 import asyncio
 from functools import partial
 
+from mufakat_server.services.queue.replicated.model.limits import BATCH_DEPTH_MAX, FINALS_MAX, PROGRESS_BYTES_MAX
 from tests.simulation.limits.client import API, HTTP, SQS, STREAM, Client
 from tests.simulation.limits.pressures import (
     INVALID,
@@ -15,7 +16,7 @@ from tests.simulation.limits.pressures import (
     of_each_group,
     waiting,
 )
-from tests.simulation.limits.storing import QUEUES, fail, receive, schedule, send
+from tests.simulation.limits.storing import QUEUES, add_member, fail, receive, schedule, send
 
 BODY_TIMEOUT_S = 2
 
@@ -70,6 +71,29 @@ async def _purge(client: Client, protocol: str) -> None:
     for queue in queues:
         await client.ask(protocol, "queue.enq_batch", queue=queue, messages=[{"payload": 1}] * 40)
     await asyncio.gather(*(client.ask(protocol, "queue.purge", queue=each, background=True) for each in queues))
+
+
+async def _add_batch(client: Client, protocol: str) -> None:
+    await add_member(client, protocol, batch := client.name())
+    await add_member(client, protocol, batch)
+
+
+async def _nest_batches(client: Client, protocol: str) -> None:
+    parent = None
+    for _ in range(BATCH_DEPTH_MAX + 1):
+        await add_member(client, protocol, batch := client.name(), parent=parent)
+        parent = batch
+
+
+async def _open_with_many_finals(client: Client, protocol: str) -> None:
+    finals = [{"queue": "finals", "payload": 1}] * (FINALS_MAX + 1)
+    await client.ask(protocol, "queue.batch.open", name=client.name(), final=finals)
+
+
+async def _report_long_progress(client: Client, protocol: str) -> None:
+    await send(client, protocol, "first")
+    told, progress = await receive(client, protocol, "first"), "x" * PROGRESS_BYTES_MAX
+    await client.ask(protocol, "queue.extend", msg_id=told["msg_id"], receipt=told["receipt"], progress=progress)
 
 
 async def _wait_for_message(client: Client, protocol: str) -> None:
@@ -133,6 +157,10 @@ ROWS = [
     group_limit("queue", "in_flight_per_queue_max", 5, _send_and_receive, WITH_SQS),
     group_limit("queue", "dedup_bytes_max", 2_000, _send_unique, WITH_SQS),
     group_limit("queue", "dedup_bytes_per_queue_max", 2_000, _send_unique, WITH_SQS),
+    group_limit("queue", "batch_bytes_max", 10_000, _add_batch),
+    Pressure("queue", "depth of batches", _nest_batches, API, "^400.*depth"),
+    Pressure("queue", "final messages", _open_with_many_finals, API, "^400.*final"),
+    Pressure("queue", "progress", _report_long_progress, API, "^413.*progress"),
     fixed("queue", "schedules_max", "queue.replicated.schedules.state.SCHEDULES_MAX", 8, schedule),
     fixed(
         "queue",

@@ -71,6 +71,16 @@ async def process(client: Client, protocol: str) -> None:
             del client.messages[told["payload"]]
 
 
+async def add_member(client: Client, protocol: str, batch: str, parent: str | None = None) -> None:
+    """Opens the batch with a final message, unless it exists, and sends a member."""
+    final = {"queue": "finals", "payload": client.name()}
+    told = await client.ask(protocol, "queue.batch.open", name=batch, parent=parent, final=[final])
+    if told["ok"] and not told.get("duplicate"):
+        client.messages[final["payload"]] = "finals"
+    if told["ok"]:
+        await send(client, protocol, "members", batch=batch, member=client.name())
+
+
 async def schedule(client: Client, protocol: str, size: int = 0) -> None:
     name = client.name()
     fields = {"name": name, "queue": "scheduled", "payload": client.name(size), "every": LONG_S}

@@ -133,6 +133,33 @@ async def job_of_a_free_group(clients, size):
     await job(clients, size, group="free")
 
 
+async def add_record(clients, number):
+    await clients.ask("queue.push", queue="jobs", payload=1, keep=24 * HOUR)
+    await clients.ask("queue.pop", queue="jobs")
+
+
+async def kept_job(clients, size):
+    await job(clients, size, keep=24 * HOUR)
+
+
+async def add_awaited_job(clients, number):
+    sent = await clients.ask("queue.push", queue="awaited", payload=1)
+    clients.keep_waiting(clients.start("queue.job", msg_id=sent["msg_id"], wait=HOUR))
+
+
+async def add_batch(clients, number):
+    await clients.ask("queue.batch.open", name=named(number), final=[{"queue": "finals", "payload": 1}])
+
+
+async def add_member(clients, number):
+    await add_batch(clients, 0)
+    await clients.ask("queue.push", queue="members", payload=1, batch=named(0), member=named(number))
+
+
+async def job_of_a_batch(clients, size):
+    await job(clients, size, batch=named(0), member=clients.new_name())
+
+
 async def add_schedule(clients, number):
     await clients.ask("queue.schedule", name=named(number), queue=named(number), payload=1, every=365 * 24 * HOUR)
 
@@ -259,6 +286,10 @@ DIMENSIONS = (
     Dimension("SQS long polls", "queue", add_sqs_poll, job, idle_seconds=4),
     Dimension("message groups", "queue", add_message_group, job_of_a_group),
     Dimension("limited message groups", "queue", add_limited_groups, job_of_a_free_group),
+    Dimension("records of jobs", "queue", add_record, kept_job),
+    Dimension("waits for jobs", "queue", add_awaited_job, kept_job),
+    Dimension("batches", "queue", add_batch, job_of_a_batch),
+    Dimension("members of one batch", "queue", add_member, job_of_a_batch),
     Dimension("schedules", "queue", add_schedule, change_schedule),
     Dimension("held locks", "lock", add_hold, lock_and_release),
     Dimension("lock waiters", "lock", add_waiter, lock_and_release),
