@@ -31,7 +31,8 @@ class AwaitedEnds:
         self, call: Call[QueueMachine], key: int, has_ended: Callable[[QueueStore], bool], wait_s: float
     ) -> QueueStore:
         """Waits until `has_ended` is true or the time is over, and returns the store. Call it right after a
-        linearizable read.
+        linearizable read. The caller must drop its references to the store first. Otherwise a node that installs a
+        snapshot cannot free its old state.
 
         Raises:
             ApiError: 429, too many requests wait.
@@ -39,12 +40,12 @@ class AwaitedEnds:
         """
         loop = asyncio.get_running_loop()
         call.waits_until_s = give_up = loop.time() + wait_s
-        while not has_ended(store := store_of(self._node)) and loop.time() < give_up:
+        while not has_ended(store_of(self._node)) and loop.time() < give_up:
             # A restore replaces the store.
-            store.awaited = self._waiters
+            store_of(self._node).awaited = self._waiters
             if not await self._sleep(key, give_up):
                 await call.linearizable()
-        return store
+        return store_of(self._node)
 
     async def _sleep(self, key: int, give_up: float) -> bool:
         if self.count >= WAITING_MAX:

@@ -1,0 +1,38 @@
+"""Runs seeds of `tests.simulation.batches`, and checks that they reach its faults and rare cases."""
+
+from collections import Counter
+
+import pytest
+
+from tests.simulation.batches.run import FAULTS, INSTALLED, run_seed
+
+pytestmark = pytest.mark.long
+
+CASES = (
+    *FAULTS, INSTALLED, "result on disk", "progress", "snooze", "nack", "reject", "crash", "crash in a fan-out",
+    "repeated open", "known member", "member adds a member", "ack adds a member", "batch of depth 3",
+    "batch succeeded", "batch failed", "batch cancelled", "redrive from plain", "redrive from letters",
+    "final for succeeded: done", "final for succeeded: dead", "final for failed: done", "final for failed: skipped",
+    "final for ended: done", "pop of a large job with a short keep", "replayed pop", "wait fails in a stop",
+    "wait fails in a long cut",
+)  # fmt: skip
+RARE_CASES = (
+    "wait ends through a snapshot", "cancel of a member", "batch_closed", "batch_cancelled", "stale_receipt",
+    "replayed ack",
+)  # fmt: skip
+
+
+def missing(cases, seeds):
+    cover = sum(map(run_seed, seeds), Counter())
+    return [each for each in cases if not cover[each]]
+
+
+@pytest.mark.catches("final_message_ignores_unfinished_members")
+def test_batches_and_results_survive_faults():
+    assert missing(CASES, range(3)) == []
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("first", [100, 200])
+def test_more_seeds_reach_the_rare_cases(first):
+    assert missing(CASES + RARE_CASES, range(first, first + 30)) == []
