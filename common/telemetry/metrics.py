@@ -174,6 +174,14 @@ class Metrics:
     mufakat_queue_fullness_ratio = GaugeFamily("Used share of a limit, and its largest queue", "limit", "queue")
     mufakat_queue_dead_fullness_ratio = GaugeFamily("Used share of the space for dead letters", "limit", "queue")
     mufakat_queue_snoozed_seconds = GaugeFamily("Longest time for which a job has been snoozed or held", "queue")
+    mufakat_queue_records = GaugeFamily("Records of ended jobs, which stay for their `keep`", "queue")
+    mufakat_queue_record_bytes = GaugeFamily("Size of these records and their results", "queue")
+    mufakat_queue_results_missing_total = CounterFamily("Finished jobs whose result could not be stored", "queue")
+    mufakat_queue_waiting_finals = GaugeFamily("Final messages that wait for their batch", "queue")
+    mufakat_queue_pending_batches = GaugeFamily("Batches that have not ended, or for which a final message waits")
+    mufakat_queue_batch_idle_seconds = GaugeFamily(
+        "Longest time without a change in a pending batch, unless it waits only for delayed jobs"
+    )
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
     mufakat_queue_silent_consumers = GaugeFamily("Consumers that are skipped until their client responds to a ping")
     mufakat_queue_unused_turns_total = CounterFamily("Turns at a limited queue that another node did not use in time")

@@ -170,6 +170,18 @@ tests:
         eval_time: 7m
         exp_samples: []
 
+  - name: one batch stays idle through an election, and another one only until its delayed job has run
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mufakat", instance="a"}', values: 1x20}
+      - {series: 'mufakat_queue_batch_idle_seconds{cluster="stuck"}', values: 3600+60x5 stale 4020+60x13}
+      - {series: 'mufakat_queue_batch_idle_seconds{cluster="delayed"}', values: 0 86400+60x9 0x10}
+      - {series: 'mufakat_queue_batch_idle_seconds{cluster="slow"}', values: 3599x20}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="MufakatBatchIdle", cluster="stuck"}', value: 1}]
+
   - name: one queue is unread, and another one only seems so to a node that has stopped applying entries
     interval: 1m
     input_series:

@@ -440,6 +440,25 @@ LOCKS_AND_QUEUES = Board(
                 "percentunit",
             ),
         ),
+        (
+            Panel(
+                "Records of ended jobs",
+                "They count towards the limits until their `keep` is over.",
+                {"{{queue}}": "topk(10, max by (queue) (mufakat_queue_record_bytes{@}))"},
+                "bytes",
+            ),
+            Panel(
+                "Pending batches",
+                "Batches that have not ended.",
+                {"batches": "max(mufakat_queue_pending_batches{@})"},
+            ),
+            Panel(
+                "Longest idle batch",
+                "Time since a job has joined it or ended. A batch that waits only for delayed jobs does not count.",
+                {"idle": "max(mufakat_queue_batch_idle_seconds{@})"},
+                "s",
+            ),
+        ),
     ),
 )
 

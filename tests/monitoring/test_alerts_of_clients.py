@@ -264,6 +264,19 @@ def test_job_that_snoozes_for_an_hour_is_reported_despite_a_rolling_restart():
         alerts.after(4)
 
 
+def test_batch_without_progress_is_reported_but_one_with_delayed_members_is_not():
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        for name in ("delayed", "forgotten"):
+            call(world, "/queue/batch/open", name=name)
+        call(world, "/queue/push", queue="mail", payload=1, delay=86_400, batch="delayed", member="1")
+        alerts.after(72)
+        alerts.after(6, alert("BatchIdle"))
+
+        call(world, "/queue/batch/close", name="forgotten")
+        alerts.after(4)
+
+
 @pytest.fixture
 def crowd(monkeypatch):
     """The names of more queues than have labels or fit into a ranking. Fewer labels keep `promtool` fast."""

@@ -456,6 +456,18 @@ spec:
             runbook: docs/operate/alerts.md#mufakatjobsnoozedlong
             runbook_url: "{{ $externalURL }}/alerts?search=MufakatJobSnoozedLong"
 
+        # The metric omits a batch while its members are delayed. `for` gives them time to run after a long delay, and
+        # the range bridges an election.
+        - alert: MufakatBatchIdle
+          expr: max by (cluster) (max_over_time(mufakat_queue_batch_idle_seconds[2m])) >= 3600
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: A batch makes no progress
+            description: No job has joined it or ended for {{ $value | humanizeDuration }}. `mufakat doctor` names it.
+            runbook: docs/operate/alerts.md#mufakatbatchidle
+            runbook_url: "{{ $externalURL }}/alerts?search=MufakatBatchIdle"
+
         # A `dedup_id` exists to skip a run now and then. So the unfinished message must also be old. In `other`, the
         # two may belong to different queues. A node reports the age of `other` only together with the worst queues.
         - alert: MufakatScheduleBlocked

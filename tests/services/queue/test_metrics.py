@@ -3,6 +3,7 @@
 import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.services.queue.local.reporting.jobs import longest_idle_s
 from mufakat_server.services.queue.local.reporting.metrics import (
     OTHER_QUEUES,
     QUEUE_LABELS_MAX,
@@ -11,6 +12,7 @@ from mufakat_server.services.queue.local.reporting.metrics import (
     measure,
 )
 from mufakat_server.services.queue.local.waiting import WaitLists
+from mufakat_server.services.queue.replicated.batches.commands import CloseBatch, Final, OpenBatch
 from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
     Configure,
@@ -21,6 +23,7 @@ from mufakat_server.services.queue.replicated.model.commands import (
     Nack,
     Pop,
 )
+from mufakat_server.services.queue.replicated.model.jobs import Returned, Tracking
 from mufakat_server.services.queue.replicated.model.limits import ROOM_IDLE_MS
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import LoneNode
@@ -53,6 +56,44 @@ def test_only_a_queue_that_is_held_back_reports_a_limit(queue):
 
     assert found["mufakat_queue_limited_seconds"] == {"limited/concurrency": 5}
     assert found["mufakat_queue_deliverable"] == {"limited": 0}
+
+
+def test_only_labelled_queues_with_records_or_final_messages_get_their_series(queue):
+    for name in ("named", "second", "third"):
+        queue(Configure(name, keep_ms=60_000))
+        message_id = int(queue(Enqueue(name, b"1"))["msg_id"])
+        queue(Dequeue(name))
+        queue(Ack(message_id, None, Returned(b"", "too large")))
+    queue(Enqueue("plain", b"1"))
+    queue(OpenBatch("b", (Final("named", b"1", "ended"),)))
+    size = queue.machine.store.queues["named"].record_bytes
+
+    found = measured(queue, "named", "plain")
+
+    assert found["mufakat_queue_records"] == {"named": 1, OTHER_QUEUES: 2}
+    assert found["mufakat_queue_record_bytes"] == {"named": size, OTHER_QUEUES: 2 * size}
+    assert found["mufakat_queue_results_missing_total"] == {"named": 1, OTHER_QUEUES: 2}
+    assert found["mufakat_queue_waiting_finals"] == {"named": 1, OTHER_QUEUES: 0}
+    assert found["mufakat_queue_pending_batches"] == {"": 1}
+
+
+def test_batch_is_idle_only_while_a_job_of_it_or_its_child_could_run(queue):
+    def idle_after(elapsed_ms):
+        queue.advance(elapsed_ms)
+        return longest_idle_s(queue.machine.store, queue.time_ms)
+
+    queue(OpenBatch("parent"))
+    queue(OpenBatch("child", (Final("merges", b"1", "ended"),), "parent"))
+    queue(Enqueue("q", b"1", delay_ms=10_000, tracking=Tracking(batch="child", member="a")))
+    queue(CloseBatch("child"))
+    queue(CloseBatch("parent"))
+    assert (idle_after(9_000), idle_after(2_000)) == (0, 11)
+
+    queue(Pop("q"))
+    assert idle_after(3_000) == 3
+
+    queue(Pop("merges"))
+    assert idle_after(3_000) == 0
 
 
 def test_only_queues_named_in_the_scrape_get_labels(crowded):

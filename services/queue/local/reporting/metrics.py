@@ -26,6 +26,7 @@ from ...replicated.machine import QueueMachine
 from ...replicated.model.limits import ROOM_IDLE_MS
 from ...replicated.storage.store import QueueStore
 from ..waiting import WaitLists
+from .jobs import job_samples, longest_idle_s
 from .worst_queues import NOTABLE_SECONDS, WORST_QUEUES_MAX, WorstQueues, limit_of
 
 #: Number of queues that get their own label if a scrape names no queue.
@@ -96,16 +97,21 @@ class QueueMetrics:
         yield metrics.mufakat_queue_silent_consumers, (), self._wait_lists.skipped
         yield metrics.mufakat_queue_unused_turns_total, (), self._wait_lists.sharing.unused_turns
         # These counters rise while a restarted node replays its log, which would look like new events.
-        replayed = metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_queue_taken_total
+        replayed = (
+            metrics.mufakat_queue_dead_lettered_total,
+            metrics.mufakat_queue_taken_total,
+            metrics.mufakat_queue_results_missing_total,
+        )
         store = store_of(node)
         is_full = len(store.queues) >= node.machine.limits.in_force["queues_max"]
         for sample in measure(metrics, store, self._wait_lists, named, node.cluster_time_ms(), is_full=is_full):
             if sample[0] not in replayed or node.is_current:
                 yield sample
-        # A node that is cut off would not see the end of a snooze.
+        # A node that is cut off would not see the end of a snooze, or the progress of a batch.
         if node.is_current and node.leader != NO_NODE:
             for name, seconds in _snoozed_seconds(store, node.cluster_time_ms()):
                 yield metrics.mufakat_queue_snoozed_seconds, (name,), seconds
+            yield metrics.mufakat_queue_batch_idle_seconds, (), longest_idle_s(store, node.cluster_time_ms())
         if self._is_scanned and not named:
             yield metrics.mufakat_queue_oldest_seconds, (OTHER_QUEUES,), self._worst.oldest_s
             yield from self._worst.samples()
@@ -177,6 +183,7 @@ def measure(
     yield metrics.mufakat_queue_consumers, (OTHER_QUEUES,), other_consumers
     for name, seconds in _running_seconds(store, named, now_ms).items():
         yield metrics.mufakat_queue_oldest_running_seconds, (name,), seconds
+    yield from job_samples(metrics, store, named, OTHER_QUEUES)
 
 
 def fullness(machine: ReplicatedMachine[QueueMachine]) -> Iterator[Row]:
