@@ -99,7 +99,7 @@ class EditBody(Struct, forbid_unknown_fields=True):
 
     key: Name
     if_version: Annotated[int, Meta(ge=1, le=INTEGER_MAX)]
-    val: Raw = field(default_factory=Raw)
+    val: Annotated[Raw, Meta(description="replaces the current one")] = field(default_factory=Raw)
     ttl: Annotated[Ttl | UnsetType | None, Meta(description="null removes the expiry")] = UNSET
     tags: TagList | UnsetType = UNSET
 

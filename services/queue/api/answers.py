@@ -200,12 +200,14 @@ class Stats(QueueState, kw_only=True):
     """An unknown queue is reported as empty. `oldest_age_s` is the waiting time of the oldest ready message,
     without delays, or null if no message is ready. `limited_by` names the limit that holds that message back.
     `dead_fullness` is the used share of the space for dead letters. Above 1, the queue refuses sends. `mark` is for
-    the `as_of` of a later request, and `settings_version` for the `if_version` of `queue.config`."""
+    the `as_of` of a later request, and `settings_version` for the `if_version` of `queue.config`.
+    `records_by_state` counts the `records`, except those of dead letters. It is missing instead of empty."""
 
     ok: bool = True
     exists: bool
     mark: str
     settings_version: str
+    records_by_state: dict[str, int] | UnsetType = UNSET
 
 
 class Totals(Struct):

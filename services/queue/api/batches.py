@@ -16,6 +16,7 @@ from mufakat_server.services.base.api.operation import NO_NAMES, Names, Operatio
 from .. import GROUP
 from ..local.loading import ENVELOPE_BYTES
 from ..local.parts import local_queues
+from ..local.reporting.jobs import is_deferred
 from ..local.sending import check_space, shortage
 from ..replica import store_of
 from ..replicated.batches.commands import BatchResult, CancelBatch, CloseBatch, Final, OpenBatch
@@ -33,6 +34,8 @@ from .operations import ADDS_MEMBERS, bounds_of
 
 queue = Operations(GROUP)
 
+NameOfBatch = Annotated[Name, Meta(description="the name of the batch")]
+
 
 class FinalItem(Struct, forbid_unknown_fields=True):
     """A message that waits for the end of the batch. Its `ttl` starts then."""
@@ -48,38 +51,38 @@ class FinalItem(Struct, forbid_unknown_fields=True):
     keep: bodies.Keep = None
 
 
-class OpenBody(Struct, forbid_unknown_fields=True):
+class OpenBatchBody(Struct, forbid_unknown_fields=True):
     NEEDS: ClassVar = (("added_by", "parent"),)
 
-    name: Name
+    name: NameOfBatch
     final: Annotated[list[FinalItem], Meta(max_length=FINALS_MAX, description="up to 16 final messages")] = []
     parent: Annotated[Name | None, Meta(description="make this batch a member of that one")] = None
     added_by: bodies.AddedBy = None
 
 
-class NameBody(Struct, forbid_unknown_fields=True):
-    name: Name
+class BatchNameBody(Struct, forbid_unknown_fields=True):
+    name: NameOfBatch
 
 
 class BatchQuery(Struct, forbid_unknown_fields=True):
-    name: Name
-    wait: Annotated[bodies.Wait, Meta(description="seconds to wait for the end of the batch")] = 0
+    name: NameOfBatch
+    wait: Annotated[bodies.Wait, Meta(description="waits for the end of the batch")] = 0
     limit: Annotated[int, Meta(ge=0, le=LIST_MAX, description="members per page")] = 100
     after: Annotated[str, Meta(description="`next` of the previous page")] = ""
     only: Annotated[batches.MemberFilter | None, Meta(description="list only these members")] = None
 
 
-class PendingQuery(Struct, forbid_unknown_fields=True):
+class PendingBatchesQuery(Struct, forbid_unknown_fields=True):
     limit: Annotated[int, Meta(ge=1, le=LIST_MAX)] = 100
 
 
-class Changed(Answer, kw_only=True):
+class BatchChanged(Answer, kw_only=True):
     """`state` is the state of the batch after the request. It is null if a retry finds the batch forgotten."""
 
     state: batches.BatchState | None
 
 
-class Opened(Changed, kw_only=True):
+class BatchOpened(BatchChanged, kw_only=True):
     """`msg_ids` are the ids of the final messages. If `duplicate` is true, the batch existed, and nothing has
     changed."""
 
@@ -104,10 +107,17 @@ class NoBatch(NotDone, kw_only=True):
     reason: Literal["not_found"] = "not_found"
 
 
+class PendingBatch(BatchSummary, kw_only=True):
+    """`deferred` is true if its first ten unfinished members are all delayed jobs or pending child batches. Such a
+    batch is expected to be idle."""
+
+    deferred: bool
+
+
 class PendingBatches(Answer, kw_only=True):
     """The batch that has been idle longest comes first."""
 
-    batches: list[BatchSummary]
+    batches: list[PendingBatch]
 
 
 @queue.answers(
@@ -117,7 +127,7 @@ class PendingBatches(Answer, kw_only=True):
     refuses=ADDS_MEMBERS,
     example={"name": "report-7", "final": [{"queue": "merges", "payload": {"report": 7}}]},
 )
-async def open_batch(call: Call[QueueMachine], body: OpenBody) -> Opened | NotKept:
+async def open_batch(call: Call[QueueMachine], body: OpenBatchBody) -> BatchOpened | NotKept:
     """Create a batch, and store the messages that wait for its end.
 
     A send with `batch` and `member` adds a member. The batch ends when it is closed and no member is unfinished. If
@@ -134,10 +144,10 @@ async def open_batch(call: Call[QueueMachine], body: OpenBody) -> Opened | NotKe
     changed = _changed(call, body.name, result)
     if isinstance(changed, NotKept):
         return changed
-    return Opened(**asdict(changed), msg_ids=result["msg_ids"], duplicate=result.get("duplicate", UNSET))
+    return BatchOpened(**asdict(changed), msg_ids=result["msg_ids"], duplicate=result.get("duplicate", UNSET))
 
 
-def _open_of(body: OpenBody, bounds: bodies.Bounds) -> tuple[OpenBatch, OpenBatch]:
+def _open_of(body: OpenBatchBody, bounds: bodies.Bounds) -> tuple[OpenBatch, OpenBatch]:
     """Returns the command without and with the `trace_headers`. The first identifies the request in a retry."""
     name = check_name(body.name, "name", bounds.name_bytes_max)
     parent = "" if body.parent is None else check_name(body.parent, "parent", bounds.name_bytes_max)
@@ -170,7 +180,7 @@ def _open_of(body: OpenBody, bounds: bodies.Bounds) -> tuple[OpenBatch, OpenBatc
     refuses=(*WRITE, "no_such_batch"),
     example={"name": "report-7"},
 )
-async def close_batch(call: Call[QueueMachine], body: NameBody) -> Changed | NotKept:
+async def close_batch(call: Call[QueueMachine], body: BatchNameBody) -> BatchChanged | NotKept:
     """Let a batch end when its members have ended.
 
     From now on, only a running member can add members. Closing it again changes nothing.
@@ -185,7 +195,7 @@ async def close_batch(call: Call[QueueMachine], body: NameBody) -> Changed | Not
     refuses=(*WRITE, "no_such_batch"),
     example={"name": "report-7"},
 )
-async def cancel_batch(call: Call[QueueMachine], body: NameBody) -> Changed | NotKept:
+async def cancel_batch(call: Call[QueueMachine], body: BatchNameBody) -> BatchChanged | NotKept:
     """Cancel the members, child batches and final messages of a batch, and refuse new members.
 
     The state is `cancelling` until the last member has ended. A job in flight ends with its delivery, and a dead
@@ -200,14 +210,14 @@ def _checked(call: Call[QueueMachine], name: str) -> str:
     return check_name(name, "name", call.context.settings.name_bytes_max, is_new=False)
 
 
-def _changed(call: Call[QueueMachine], name: str, result: BatchResult) -> Changed | NotKept:
+def _changed(call: Call[QueueMachine], name: str, result: BatchResult) -> BatchChanged | NotKept:
     check(result)
     if "answer" in result:
         return NotKept(answer=result["answer"], replayed=True)
     table = store_of(call.node()).batches
     batch = table.named(name)
     state = None if batch is None else batches.state_of(table, batch)
-    return Changed(state=state, replayed=result.get("replayed", UNSET))
+    return BatchChanged(state=state, replayed=result.get("replayed", UNSET))
 
 
 @queue.answers("queue.batch", get("/queue/batch"), names=fields("name"), refuses=READ, example={"name": "report-7"})
@@ -264,8 +274,12 @@ def _page_of(
 
 
 @queue.answers("queue.batches", get("/queue/batches"), names=NO_NAMES, refuses=READ, example={"limit": 10})
-async def pending_batches(call: Call[QueueMachine], body: PendingQuery) -> PendingBatches:
+async def pending_batches(call: Call[QueueMachine], body: PendingBatchesQuery) -> PendingBatches:
     """List the batches that have not ended, or whose redriven final message waits."""
-    table = (await call.linearizable()).store.batches
-    found, now_ms = islice(batches.pending(table, call.prefixes), body.limit), call.node().cluster_time_ms()
-    return PendingBatches(batches=[batches.summary_of(table, each, now_ms) for each in found])
+    store = (await call.linearizable()).store
+    table, now_ms = store.batches, call.node().cluster_time_ms()
+    rows = [
+        PendingBatch(**asdict(batches.summary_of(table, each, now_ms)), deferred=is_deferred(store, each))
+        for each in islice(batches.pending(table, call.prefixes), body.limit)
+    ]
+    return PendingBatches(batches=rows)

@@ -103,6 +103,9 @@ Keep = Annotated[
 ]
 BatchName = Annotated[Name | None, Meta(description="make the message a member of this batch; needs `member`")]
 MemberKey = Annotated[Name | None, Meta(description="its key in the batch; a known key adds nothing")]
+#: Without a description, the references would list an optional `Raw` field as ignored.
+JobResult = Annotated[Raw, Meta(description="any JSON; stored if the job has a `keep`")]
+Progress = Annotated[Raw, Meta(description="any JSON of up to 4 KiB, which `queue.job` shows")]
 ResultMissing = Annotated[
     Annotated[str, Meta(min_length=1, max_length=REASON_MAX)] | None,
     Meta(description="instead of `result`: why the consumer cannot send it"),
@@ -118,10 +121,16 @@ class Delivery(Struct, forbid_unknown_fields=True):
 
 
 AddedBy = Annotated[Delivery | None, Meta(description="a running member, which may add to a closed batch")]
+#: The rules of `_member_of`, for the schemas.
+_MEMBER_NEEDS = (("batch", "member"), ("member", "batch"), ("added_by", "batch"))
+_MEMBER_NOT_BOTH = (("batch", "dedup_id"),)
 
 
 class EnqBody(Struct, forbid_unknown_fields=True):
     """Enqueues one message. The consumer receives `{"key": <key>, "value": <value>}` as its payload."""
+
+    NEEDS: ClassVar = _MEMBER_NEEDS
+    NOT_BOTH: ClassVar = _MEMBER_NOT_BOTH
 
     value: Raw
     key: Name | None = None
@@ -144,6 +153,9 @@ class EnqBody(Struct, forbid_unknown_fields=True):
 class PushBody(Struct, forbid_unknown_fields=True):
     """The payload is delivered unchanged."""
 
+    NEEDS: ClassVar = _MEMBER_NEEDS
+    NOT_BOTH: ClassVar = _MEMBER_NOT_BOTH
+
     queue: NewName
     payload: Raw
     delay: Delay = 0
@@ -165,6 +177,8 @@ class EnqItem(Struct, forbid_unknown_fields=True):
     """One message of a batch. It has either `value` or `payload`. `key` is used only together with `value`."""
 
     ONE_OF: ClassVar = (("value", "payload"),)
+    NEEDS: ClassVar = _MEMBER_NEEDS
+    NOT_BOTH: ClassVar = _MEMBER_NOT_BOTH
 
     value: Raw = field(default_factory=Raw)
     payload: Raw = field(default_factory=Raw)
@@ -251,9 +265,11 @@ class PopBody(Struct, forbid_unknown_fields=True):
 
 
 class AckItem(Struct, forbid_unknown_fields=True):
+    NOT_BOTH: ClassVar = (("result", "result_missing"),)
+
     msg_id: MsgId
     receipt: Receipt | None = None
-    result: Raw = field(default_factory=Raw)
+    result: JobResult = field(default_factory=Raw)
     result_missing: ResultMissing = None
 
 
@@ -265,14 +281,17 @@ Ids = Annotated[
 
 class AckBody(Struct, forbid_unknown_fields=True):
     """Give either `msg_id` or `messages`. Each item of `messages` is an id, or an object with `msg_id` and an
-    optional `receipt` and `result`. A `result` is any JSON value. It is stored if the job has a `keep`."""
+    optional `receipt` and `result`."""
 
     ONE_OF: ClassVar = (("msg_id", "messages"),)
-    NOT_BOTH: ClassVar = (("receipt", "messages"), ("then", "messages"), ("result_missing", "messages"))
+    NOT_BOTH: ClassVar = (
+        *((each, "messages") for each in ("receipt", "then", "result", "result_missing")),
+        ("result", "result_missing"),
+    )
 
     msg_id: MsgId | None = None
     receipt: Receipt | None = None
-    result: Raw = field(default_factory=Raw)
+    result: JobResult = field(default_factory=Raw)
     result_missing: ResultMissing = None
     messages: Ids | None = None
     then: (
@@ -307,8 +326,6 @@ class NackBody(Struct, forbid_unknown_fields=True):
 
 
 class ExtendBody(Struct, forbid_unknown_fields=True):
-    """`progress` is a JSON value of up to 4 KiB, which `queue.job` shows."""
-
     msg_id: MsgId
     receipt: Receipt
     visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
@@ -316,7 +333,7 @@ class ExtendBody(Struct, forbid_unknown_fields=True):
     last_attempt: Annotated[bool | None, Meta(description="if true, a timeout makes the message a dead letter")] = (
         None
     )
-    progress: Raw = field(default_factory=Raw)
+    progress: Progress = field(default_factory=Raw)
     queue: Raw = field(default_factory=Raw)
 
 

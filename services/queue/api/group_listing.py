@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import asdict
 
 from mufakat_server.common.names import Name
@@ -15,8 +15,9 @@ from mufakat_server.services.base.api.ranking import BEGINNING, Cursor, first_af
 from ..replicated.delivery import group_views, views
 from ..replicated.delivery.views import LimitName
 from ..replicated.indexes.queue import Queue
+from ..replicated.inspection.queries import STATES
 from ..replicated.model.limits import LIST_MAX
-from ..replicated.model.messages import DEAD, DELAYED, IN_FLIGHT, READY
+from ..replicated.model.messages import BURIED, DEAD, DELAYED, IN_FLIGHT, READY, RECORD_STATES, WAITING
 from ..replicated.storage import by_group
 from ..replicated.storage.preconditions import mark_of, settings_version
 from ..replicated.storage.store import QueueStore
@@ -61,13 +62,16 @@ class GroupState(Struct, kw_only=True):
 
 class GroupStats(GroupState, kw_only=True):
     """The response to a request with `group`. An unknown group is reported as empty; `exists` refers to the queue.
-    `settings_version` is that of the group's exception."""
+    `settings_version` is that of the group's exception. The last three fields are missing instead of 0 or empty."""
 
     ok: bool = True
     queue: str
     exists: bool
     mark: str
     settings_version: str
+    waiting: int | UnsetType = UNSET
+    records: int | UnsetType = UNSET
+    records_by_state: dict[str, int] | UnsetType = UNSET
 
 
 class LargestGroups(Answer, kw_only=True):
@@ -80,7 +84,20 @@ def stats_of(store: QueueStore, name: str, group: str, now_ms: int) -> GroupStat
     queue = store.queues.get(name)
     state = _state_of(store, Queue(name) if queue is None else queue, group, now_ms)
     mark, version = mark_of(store), settings_version(queue, group)
-    return GroupStats(queue=name, exists=queue is not None, mark=mark, settings_version=version, **asdict(state))
+    stats = GroupStats(queue=name, exists=queue is not None, mark=mark, settings_version=version, **asdict(state))
+    if queue is not None:
+        stats.waiting = by_group.count(queue, group, WAITING) or UNSET
+        stats.records = sum([by_group.count(queue, group, each) for each in RECORD_STATES]) or UNSET
+        stats.records_by_state = records_by_state(queue, group)
+    return stats
+
+
+def records_by_state(queue: Queue | None, group: str = "") -> dict[str, int] | UnsetType:
+    """Counts the records of a queue or of its message group. Those of dead letters have no state of their own."""
+    if queue is None or not queue.records:
+        return UNSET
+    counts = {STATES[each]: by_group.count(queue, group, each) for each in RECORD_STATES if each != BURIED}
+    return {state: count for state, count in counts.items() if count} or UNSET
 
 
 async def largest_of(store: QueueStore, query: GroupsQuery, now_ms: int) -> LargestGroups:

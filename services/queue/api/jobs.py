@@ -38,10 +38,10 @@ class JobQuery(Struct, forbid_unknown_fields=True):
     msg_id: MsgId | None = None
     queue: Annotated[Name | None, Meta(description="the queue to which the job was sent")] = None
     dedup_id: Annotated[Name | None, Meta(description="finds the job while it reserves this id")] = None
-    wait: Annotated[Wait, Meta(description="seconds to wait for the end of the job")] = 0
+    wait: Annotated[Wait, Meta(description="waits for the end of the job")] = 0
 
 
-class Status(jobs.JobStatus, kw_only=True):
+class JobStatus(jobs.JobStatus, kw_only=True):
     """`ended` is true in the states `done`, `dead`, `cancelled`, `expired`, `purged` and `skipped`. A dead letter
     is `dead` also in a `dead_letter_queue`, and after an ack there. `failed` is the last failure that had a reason,
     or that made the job a dead letter. `result_missing` says why the result of a `done` job was not stored."""
@@ -56,7 +56,7 @@ class NoJob(NotDone, kw_only=True):
 
 
 @queue.answers("queue.job", get("/queue/job"), names=fields("queue"), refuses=READ, example={"msg_id": "17"})
-async def job(call: Call[QueueMachine], body: JobQuery) -> Status | NoJob:
+async def job(call: Call[QueueMachine], body: JobQuery) -> JobStatus | NoJob:
     """Show the state, progress and result of a job, or wait for its end.
 
     A job is remembered after its end only if its send or its queue has a `keep`.
@@ -81,7 +81,7 @@ async def job(call: Call[QueueMachine], body: JobQuery) -> Status | NoJob:
     if (message := _find(call, store, message_id)) is None:
         return NoJob(detail=_describe_missing(body))
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.host_state.wall_clock.now_ms()
-    status = Status(**asdict(jobs.describe(store, message_id, message, now_ms, wall_ms)))
+    status = JobStatus(**asdict(jobs.describe(store, message_id, message, now_ms, wall_ms)))
     if not message.queue.startswith(call.prefixes):
         status.dead_letter_queue = UNSET
     status.result = (await load_results(call, store, [message_id])).get(message_id, UNSET)

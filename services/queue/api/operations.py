@@ -70,7 +70,7 @@ from .answers import (
 )
 from .config_bodies import ConfigBody, configure_of
 from .exception_listing import Exceptions, ExceptionsQuery, exceptions_of
-from .group_listing import GroupsQuery, GroupStats, LargestGroups, largest_of, stats_of
+from .group_listing import GroupsQuery, GroupStats, LargestGroups, largest_of, records_by_state, stats_of
 from .ownership import messages_in
 from .preconditions import Changed
 
@@ -405,7 +405,9 @@ async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats | Gr
     max_bytes = unset_max_bytes(machine.limits, machine.store.version)
     described = queries.describe(machine.store, body.queue, node.cluster_time_ms(), max_bytes)
     known, mark = machine.store.queues.get(body.queue), mark_of(machine.store)
-    return Stats(**asdict(described), exists=known is not None, mark=mark, settings_version=settings_version(known))
+    answer = Stats(**asdict(described), exists=known is not None, mark=mark, settings_version=settings_version(known))
+    answer.records_by_state = records_by_state(known)
+    return answer
 
 
 @queue.answers("queue.groups", get("/queue/groups"), names=fields("queue"), refuses=READ, example={"queue": "jobs"})

@@ -112,6 +112,7 @@ def test_the_defaults_are_frozen():
             "in_flight_per_queue_max": 100_000,
             "dedup_bytes_max": 384 << 20,
             "dedup_bytes_per_queue_max": 128 << 20,
+            "batch_bytes_max": 512 << 20,
         },
         "cache": {"lines_max": 1_000_000, "bytes_max": 256 << 20, "fill_leases_max": 100_000},
     }

@@ -27,7 +27,9 @@ from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, CHAN
 from mufakat_server.services.lock.replicated import commands as lock
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.log.descriptions import DESCRIPTION_LENGTH_MAX, READ_BYTES_MAX, describe_entry
+from mufakat_server.services.queue.replicated.batches import commands as batches
 from mufakat_server.services.queue.replicated.model import commands as queue
+from mufakat_server.services.queue.replicated.model.jobs import Returned, Tracking
 from mufakat_server.services.queue.replicated.moves import commands as moves
 from mufakat_server.services.queue.replicated.schedules import commands as schedules
 from mufakat_server.services.queue.replicated.sweeps.commands import ContinueSweep, StartSweep
@@ -53,22 +55,25 @@ EXAMPLES: list[tuple[Command, str]] = [
     (lock.CancelWait("A", S, S), "lock.cancel_wait A"),
     (lock.CancelWaits((("A", S, S),) * 15), "lock.cancel_wait A, A, A and 12 more"),
     (lock.DropWaiters("node2", S), "lock.drop_waiters node2"),
-    (queue.Enqueue("q", B, group=S, dedup_id=S, headers=B), "queue.enq q"),
+    (queue.Enqueue("q", B, group=S, dedup_id=S, headers=B, tracking=Tracking(batch=S, member=S)), "queue.enq q"),
     (queue.EnqueueBatch((NEW_MESSAGE,) * 2, ((S, S, False, B),) * 2), "queue.enq_batch q, q"),
     (queue.Dequeue("q", consumer=S), "queue.deq q"),
     (queue.Receive("q", consumer=S), "queue.receive q"),
     (queue.ConfigureGroup("q", S, paused=True), "queue.config q"),
     (queue.DequeueFromSet(b"id", ("q", S), consumer=S), "queue.deq"),
     (queue.Pop("q"), "queue.pop q"),
-    (queue.Ack(7, S), "queue.ack message 7"),
+    (queue.Ack(7, S, Returned(B, S)), "queue.ack message 7"),
     (queue.AckBatch(((7, S), (8, None))), "queue.ack_batch message 7, message 8"),
     (queue.AckThen(7, S, (NEW_MESSAGE,)), "queue.ack message 7"),
     (queue.Nack(7, S, reason=S), "queue.nack message 7"),
     (queue.GiveBack(((7, S),)), "queue.give_back message 7"),
-    (queue.Extend(7, S), "queue.extend message 7"),
+    (queue.Extend(7, S, progress=B), "queue.extend message 7"),
     (queue.Reject(7, S, S), "queue.reject message 7"),
     (queue.Cancel((7,)), "queue.cancel message 7"),
     (queue.Configure("q", dead_letter_queue=S, labels=((S, S),)), "queue.config q"),
+    (batches.OpenBatch("b", (batches.Final(S, B, "ended"),), S, 7, S), "queue.batch.open b"),
+    (batches.CloseBatch("b"), "queue.batch.close b"),
+    (batches.CancelBatch("b", (S,)), "queue.batch.cancel b"),
     (queue.ReachDate(5), "queue.release_due_messages"),
     (queue.ReportDisk("node1", True), "queue.report_disk node1"),
     (queue.KeepQueues(("q",)), "queue.keep_awaited_queues q"),

@@ -1,5 +1,6 @@
 """Tests that routes, roles, metrics and docs are all derived from the table of operations."""
 
+import re
 from typing import Any
 
 import msgspec
@@ -40,10 +41,10 @@ def test_every_route_comes_from_the_table():
 
 
 def test_every_operation_is_described():
-    """Checks the name (`group.verb`), the summary, the example, the `ok` field of the responses and the method."""
+    """Checks the name (`group.verb` or `group.noun.verb`), the summary, the example, `ok` and the method."""
     for operation in OPERATIONS:
         family, _, verb = operation.name.partition(".")
-        assert family == (operation.group or family) and verb.replace("_", "").isalpha()
+        assert family == (operation.group or family) and re.fullmatch(r"([a-z]+\.)?[a-z_]+", verb)
         assert operation.sentence.endswith(".") and operation.sentence[0].isupper(), operation.sentence
         msgspec.json.decode(msgspec.json.encode(operation.example), type=operation.body)
         assert all(kind is Text or "ok" in kind.__struct_fields__ for kind in operation.answers), operation.name

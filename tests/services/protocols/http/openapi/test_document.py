@@ -75,6 +75,15 @@ def test_every_request_field_has_a_description():
     assert silent == []
 
 
+def test_only_the_fields_of_older_clients_are_described_as_ignored():
+    """An optional field that takes any JSON counts as ignored unless it has a description."""
+    schemas = described()["components"]["schemas"].values()
+
+    ignored = {name for each in schemas for name, field in each["properties"].items() if field.get("x-ignored")}
+
+    assert ignored == {"mode", "queue", "payload"}
+
+
 def is_told(schema: Mapping[str, Any]) -> bool:
     """Returns True for a response schema. Unlike request schemas, response schemas allow additional fields."""
     return "additionalProperties" not in schema
@@ -94,6 +103,14 @@ def is_told(schema: Mapping[str, Any]) -> bool:
         ("queue.ack", {"messages": ["1"], "receipt": "2"}, False),
         ("queue.enq_batch", {"messages": [{"value": None}, {"payload": None}]}, True),
         ("queue.enq_batch", {"messages": [{"value": 1, "payload": 1}]}, False),
+        ("queue.ack", {"msg_id": "1", "result": None}, True),
+        ("queue.ack", {"messages": ["1"], "result": None}, False),
+        ("queue.ack", {"msg_id": "1", "result": 1, "result_missing": "too large"}, False),
+        ("queue.push", {"queue": "q", "payload": 1, "batch": "b", "member": "a"}, True),
+        ("queue.push", {"queue": "q", "payload": 1, "batch": "b"}, False),
+        ("queue.push", {"queue": "q", "payload": 1, "batch": "b", "member": "a", "dedup_id": "a"}, False),
+        ("queue.job", {"queue": "q", "dedup_id": "a"}, True),
+        ("queue.job", {"queue": "q"}, False),
         ("cache.put", {"key": "a", "val": None}, True),
         ("cache.put", {"key": "a"}, False),
         ("cache.commit", {"delete": ["\x100:%FF"], "if_versions": {"\x1015:a b": 1}}, True),
