@@ -17,7 +17,7 @@ import click
 from click.core import ParameterSource
 
 from .advice import suggest
-from .errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, UnknownOutcome
+from .errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, NotFound, UnknownOutcome
 from .output import Number, note, print_json, visible
 
 if TYPE_CHECKING:
@@ -34,6 +34,14 @@ GROUP = "mufakat.clusters"
 TIMEOUT_SECONDS = 5.0
 #: Maximum number of rows in one request.
 PAGE_MAX = 1_000
+#: The errors whose exit code depends on their reason, and not on their class in the library.
+_BY_REASON: dict[str, type[CommandFailed]] = {
+    "bad_request": BadUsage,
+    "too_large": BadUsage,
+    "batch_closed": Conflict,
+    "batch_cancelled": Conflict,
+    "no_such_batch": NotFound,
+}
 
 
 class ConnectionInfo(NamedTuple):
@@ -225,7 +233,7 @@ class Cluster:
         after, page_max = fields.pop("after", None), page_max or PAGE_MAX
         while True:
             response = self.read(operation, limit=min(limit or page_max, page_max), after=after, **fields)
-            after = response["next"]
+            after = response.get("next")
             yield response
             if after is None or (limit is not None and (limit := limit - len(response[rows])) <= 0):
                 return
@@ -307,8 +315,8 @@ def to_command_error(error: MufakatError) -> CommandFailed:
         ((Unavailable,), NoCluster),
         ((OutcomeUnknown,), UnknownOutcome),
     )
-    if error.reason in ("bad_request", "too_large"):
-        return BadUsage(error.detail, response)
+    if error.reason in _BY_REASON:
+        return _BY_REASON[error.reason](error.detail, response)
     for kind, ended in kinds:
         if isinstance(error, kind):
             return ended(error.detail, response)

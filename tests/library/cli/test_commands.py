@@ -103,7 +103,7 @@ SESSIONS = {
         queue peek K --state in_flight -> ID.* CONSUMER .*\n.*127\.0\.0\.1 via node\d +letter
         queue nack {message} --dead ->
         queue peek K --state dead   -> (?s).*letter
-        queue redrive K 999999999   -> 5! ^Requeued: 0. IDs that are no dead letters of `K`: 1\.
+        queue redrive K 999999999   -> 5! ^Requeued: 0. IDs that are no dead letters of `K`, .*: 1\.
         queue redrive K             -> 1
         queue receive K --ack       -> letter
     """,

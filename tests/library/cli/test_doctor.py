@@ -9,9 +9,11 @@ from typing import Any
 import pytest
 from aiohttp import web
 from click.testing import CliRunner
+from msgspec import convert
 
 from mufakat_cli.commands import DATA
 from mufakat_cli.connection import ConnectionInfo
+from mufakat_cli.findings.batches import BatchRow, idle_batches
 from mufakat_cli.findings.elections import ELECTIONS_MANY
 from mufakat_cli.findings.queues import DEAD_LETTERS_MANY
 from mufakat_cli.reports import Reason
@@ -101,6 +103,28 @@ def test_full_disk_limit_is_reported_once_with_the_largest_queue():
     assert [each.what for each in found] == [
         "`queue` uses 900 of 1000 (limit `disk_bytes_max`). The largest queue is `reports`."
     ]
+
+
+@pytest.mark.parametrize(("records", "names_keep"), [(8, True), (1, False)])
+def test_advice_for_a_full_queue_names_keep_if_records_are_the_cause(records, names_keep):
+    counts = {"ready": 8 - records, "waiting": 1, "records": records, "bytes": 900, "record_bytes": 100 * records}
+    queues = [{"queue": "jobs", **counts, "settings": {"max_messages": 10, "max_bytes": 1_000}}]
+    limit = {"value": 1_001, "used": 900, "when_full": "rejects"}
+    limits = {"a": {"groups": {"queue": {"disk_bytes_max": limit, "memory_bytes_max": limit}}}}
+
+    found = findings_of(dict.fromkeys(NODES, status()), {}, queues, LOCAL, ["lock"], limits)
+
+    assert ["`keep`" in each.advice for each in found] == [names_keep] * 4
+
+
+def test_only_the_first_idle_batches_are_named():
+    row = {"name": "scan", "state": "failed", "counts": {"members": 2, "unfinished": 0}}
+    rows = [row | {"idle_s": 3_600}] * 7 + [row | {"idle_s": 3_599}]
+
+    *named, rest = idle_batches(convert(rows, list[BatchRow]))
+
+    assert ["`mufakat queue batch scan --only failed`" in each.advice for each in named] == [True] * 5
+    assert rest.what.endswith("at least 2.")
 
 
 def test_limit_that_follows_another_is_reported_if_its_own_usage_is_higher():

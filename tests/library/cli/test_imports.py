@@ -40,7 +40,7 @@ GROUPS = {
     "mufakat_cli.lock.wait_graph",
     "queue": "mufakat_cli.queue mufakat_cli.queue.admin mufakat_cli.queue.commands mufakat_cli.queue.groups "
     "mufakat_cli.queue.limits mufakat_cli.queue.moves mufakat_cli.queue.rows mufakat_cli.queue.schedules "
-    "mufakat_cli.queue.sets",
+    "mufakat_cli.queue.sets mufakat_cli.queue.batches mufakat_cli.queue.jobs mufakat_cli.queue.waiting",
 }
 TABLES = "rich.console rich.table rich.tree"
 LOCKS = "mufakat.locks mufakat._locking* mufakat._connection.subscription"
@@ -60,6 +60,7 @@ CASES = {
     "queue receive q; nack 0:0": "mufakat._consuming mufakat._consuming.source",
     "queue send p 1; redrive p; purge p --yes; delete p --yes": "mufakat._queueing mufakat._queueing.sweeps",
     "queue send t 1; peek t; list; stats t; exceptions t; schedules; moves t": TABLES,
+    "queue send j 1 --once a; job --queue j --once a; batch": TABLES,
     "queue send g 1; groups g": f"{TABLES} mufakat.queues",
     "queue run --idle 0.1 w -- true": f"mufakat.queues mufakat_cli.queue.worker {GUARD}",
 }

@@ -6,7 +6,7 @@ understandable without knowledge of Raft.
 
 from collections.abc import Collection, Mapping
 
-from . import availability, elections, health, limits, queues, readiness, security
+from . import availability, batches, elections, health, limits, queues, readiness, security
 from .finding import Finding
 from .survey import Survey
 
@@ -56,6 +56,7 @@ def findings_in(survey: Survey) -> list[Finding]:
         *queues.long_jobs(survey.queues),
         *queues.long_snoozes(survey.queues),
         *queues.limited_queues(survey.queues),
+        *batches.idle_batches(survey.batches),
         *queues.blocked_schedules(survey.schedules, survey.queues),
         *queues.dead_letters(survey.queues),
     ]

@@ -10,6 +10,8 @@ from .finding import Finding
 
 #: A limit is reported when the usage reaches this fraction of the limit.
 LIMIT_SHARE = 0.8
+#: From this share of a queue's usage on, the advice names its records.
+RECORDS_SHARE = 0.25
 #: The consequence of a full table, by `when_full` of its limit. Other tables evict in normal operation.
 WHEN_FULL = {"rejects": "At the limit, requests fail.", "forgets": "At the limit, data is removed early."}
 #: The limits for the messages of all queues together.
@@ -78,9 +80,11 @@ def nearly_reached(responses: Iterable[LimitsReport], queues: Sequence[QueueRow]
             if name in PROTECTED_SHARES:
                 what += " These keys are never evicted."
                 other = f"raise `{PROTECTED_SHARES[name]}` on the web page, or put cached copies with `evictable`"
-            names = _largest(queues, name) if group == "queue" and name in TOTAL_QUEUE_LIMITS else ()
-            what += "".join(f" The largest queue is `{each}`." for each in names)
-            yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.", names)
+            advice = f"{WHEN_FULL[when_full]} Reduce the usage, or {other}."
+            if group == "queue" and name in TOTAL_QUEUE_LIMITS and queues:
+                yield _with_largest(what, advice, queues, name)
+            else:
+                yield Finding(what, advice)
 
 
 def _is_implied(limit: _Limit, others: Mapping[str, _Limit]) -> bool:
@@ -89,11 +93,26 @@ def _is_implied(limit: _Limit, others: Mapping[str, _Limit]) -> bool:
     return followed is not None and (limit.used or 0) <= (followed.used or 0)
 
 
-def _largest(queues: Iterable[QueueRow], limit: str) -> tuple[str, ...]:
-    """Returns the name of the queue that uses most of a limit, if there are queues."""
+def _with_largest(what: str, advice: str, queues: Iterable[QueueRow], limit: str) -> Finding:
+    """Returns a finding that names the queue that uses most of a limit."""
     is_memory = limit.startswith("memory")
-    largest = max(queues, key=lambda it: it.unfinished + it.dead if is_memory else it.bytes, default=None)
-    return () if largest is None else (largest.queue,)
+
+    def usage(queue: QueueRow) -> int:
+        return queue.unfinished + queue.dead + queue.records if is_memory else queue.bytes
+
+    largest = max(queues, key=usage)
+    advice += _records_advice(largest, largest.records if is_memory else largest.record_bytes, usage(largest))
+    return Finding(f"{what} The largest queue is `{largest.queue}`.", advice, (largest.queue,))
+
+
+def _records_advice(queue: QueueRow, of_records: int, used: int) -> str:
+    """Returns "" unless records cause much of the queue's usage."""
+    if not of_records or of_records < RECORDS_SHARE * used:
+        return ""
+    return (
+        f" Records of ended jobs take {of_records / used:.0%} of the queue. Give new jobs a shorter `keep`, or "
+        f"remove the records with `mufakat queue purge {quote(queue.queue)} --state ended`."
+    )
 
 
 def full_queues(queues: Iterable[QueueRow], limits: Iterable[LimitsReport]) -> Iterator[Finding]:
@@ -105,13 +124,16 @@ def full_queues(queues: Iterable[QueueRow], limits: Iterable[LimitsReport]) -> I
         if name in ("disk_bytes_max", "bytes_max")
     }
     for queue in queues:
-        for setting, amount, limit in (
-            ("max_messages", queue.unfinished, queue.settings.max_messages),
-            ("max_bytes", queue.bytes - queue.dead_bytes, queue.settings.max_bytes),
+        for setting, amount, of_records, limit in (
+            ("max_messages", queue.unfinished + queue.records, queue.records, queue.settings.max_messages),
+            ("max_bytes", queue.bytes - queue.dead_bytes, queue.record_bytes, queue.settings.max_bytes),
         ):
             if limit and amount >= LIMIT_SHARE * limit and (setting, limit) not in of_group:
                 name = queue.queue
                 what = f"The queue `{name}` uses {amount} of {limit} (limit `{setting}`)."
                 command = f"`mufakat queue set {quote(name)} {setting}=...`"
-                advice = f"It rejects messages at the limit. Add consumers, or raise the limit: {command}."
+                if records := _records_advice(queue, of_records, amount):
+                    advice = f"It rejects messages at the limit.{records} You can also raise the limit: {command}."
+                else:
+                    advice = f"It rejects messages at the limit. Add consumers, or raise the limit: {command}."
                 yield Finding(what, advice, (name,))

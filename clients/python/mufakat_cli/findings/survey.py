@@ -4,14 +4,15 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from msgspec import convert
+from msgspec import convert, to_builtins
 
 from ..cluster_view import ClusterView, NodeView
-from ..connection import Cluster, ConnectionInfo
+from ..connection import PAGE_MAX, Cluster, ConnectionInfo
 from ..errors import CommandFailed
 from ..queue.rows import QueueRow, row_of
 from ..queue.schedules import PAGE_MAX as SCHEDULES_PAGE_MAX
 from ..site import NodeResponses, Site, reports_of, view_of
+from .batches import BatchRow
 from .elections import ElectionsReport
 from .limits import EvictionReport, LimitsReport
 from .queues import ScheduleRow
@@ -36,19 +37,25 @@ class Survey:
     eviction: Collection[EvictionReport]
     queues: Sequence[QueueRow] = ()
     schedules: Sequence[ScheduleRow] = ()
+    #: The pending batches that have been idle longest.
+    batches: Sequence[BatchRow] = ()
 
 
 def survey_of(cluster: Cluster) -> Survey:
     survey = cluster.finish(_ask_nodes(cluster.connection_info))
     queues: list[QueueRow] = []
     schedules: list[ScheduleRow] = []
+    batches: list[BatchRow] = []
     # If the queue group is unavailable, skip its checks. The other findings explain the cause.
     with suppress(CommandFailed):
         queues = [*map(row_of, cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"])]
         if any(queue.skipped_runs_total for queue in queues):
             listed = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX, page_max=SCHEDULES_PAGE_MAX)
             schedules = convert(listed["schedules"], list[ScheduleRow])
-    return replace(survey, queues=queues, schedules=schedules)
+        # This comes last, because an older node refuses it.
+        pending = cluster.read("queue.batches", limit=PAGE_MAX)["batches"]
+        batches = convert(to_builtins(pending, enc_hook=float), list[BatchRow])
+    return replace(survey, queues=queues, schedules=schedules, batches=batches)
 
 
 async def _ask_nodes(connection_info: ConnectionInfo) -> Survey:

@@ -16,6 +16,9 @@ from .limits import RATES, rate_of
 
 GROUP_OPTION = click.option("--group", metavar="NAME", help="Only this message group.")
 STATES = ("ready", "in_flight", "delayed", "dead")
+#: `ended` stands for all records.
+RECORD_STATES = ("done", "cancelled", "expired", "purged", "skipped", "ended")
+ALL_STATES = (*STATES, "waiting", *RECORD_STATES)
 #: The settings that can remove existing messages.
 REMOVING = frozenset({"message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"})
 #: Additional timeout while the cluster counts the messages that a setting removes.
@@ -37,6 +40,8 @@ def set_command(
 
     `concurrency`, `per_second` and `burst` limit the deliveries of the queue. `group_concurrency`, `group_per_second`
     and `group_burst` limit those of each message group. A rate is a number, or has a unit: 5/s, 100/m, 2/h, 1/d.
+
+    `keep` is the number of seconds for which `job` shows a job after its end. 0 turns that off.
 
     The value `default` unsets `max_bytes`, `max_dead`, `max_dead_bytes`, `dead_ttl`, `retry_delay`,
     `retry_delay_max` or `group_concurrency`.
@@ -103,31 +108,40 @@ def _removals(response: Mapping[str, Any]) -> str:
 def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...], group: str | None) -> None:
     """Requeue the dead letters of QUEUE.
 
-    Without IDs, requeues all dead letters. Prints how many were requeued. The exit code is 3 if the queue became full
-    first, and 5 if an ID is no dead letter of QUEUE. If authentication is on, this requires the role `admin`.
+    Without IDs, requeues all dead letters. If QUEUE is a dead-letter queue, the messages with these IDs return to the
+    queues in which they have failed; `move` sends all back.
+
+    Prints how many were requeued. The exit code is 3 if a queue became full first, and 5 if an ID was skipped. If
+    authentication is on, this requires the role `admin`.
     """
     # A node of 0.5.0 reports the redrive of a missing queue as a success.
     stats_of(cluster, queue)
     response = _sweep(cluster, "queue.redrive", queue=queue, msg_ids=ids or None, group=group)
     moved = f"Requeued: {response['moved']}."
+    if "limit" in response and ids:
+        full = f"The queue to which the next message would return is full ({response['limit']})."
+        raise Conflict(f"{moved} {full} Repeat the command when it has room.", response)
     if "limit" in response:
         left = f"Dead letters left: {response['dead']}. Repeat the command when the queue has room."
         raise Conflict(f"{moved} `{queue}` is full ({response['limit']}). {left}", response)
     if (missing := len({*ids}) - response["moved"]) > 0:
         listing = suggest("queue", "peek", queue, "--state", "dead")
         owner = f"`{queue}`" if group is None else f"the group `{group}`"
-        raise NotFound(f"{moved} IDs that are no dead letters of {owner}: {missing}. See {listing}.", response)
+        skipped = f"IDs that are no dead letters of {owner}, are in flight, or have lost their source: {missing}."
+        raise NotFound(f"{moved} {skipped} See {listing}.", response)
     cluster.print_response(response, lambda: click.echo(response["moved"]))
 
 
 @click.command("purge")
 @click.argument("queue")
-@click.option("--state", type=click.Choice(STATES), help="Only this state. Default: all except in_flight.")
+@click.option("--state", type=click.Choice(ALL_STATES), help="Only this state. Default: ready, delayed and dead.")
 @GROUP_OPTION
 @click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
 @with_cluster_and_json
 def purge_command(cluster: Cluster, queue: str, state: str | None, group: str | None, *, is_agreed: bool) -> None:
     """Delete the messages of QUEUE permanently.
+
+    A job with a `keep` leaves a record, which still counts towards the limits. `--state ended` deletes all records.
 
     Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
     """
@@ -144,14 +158,14 @@ def purge_command(cluster: Cluster, queue: str, state: str | None, group: str | 
 @click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
 @with_cluster_and_json
 def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: bool) -> None:
-    """Delete QUEUE with its messages, settings and counters.
+    """Delete QUEUE with its messages, records, settings and counters.
 
     Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
     """
     stats = stats_of(cluster, queue)
     response = {"ok": False, "reason": "in_flight", "in_flight": stats["in_flight"]}
     if is_agreed or is_forced or not stats["in_flight"]:
-        as_of = None if is_agreed else _confirm_loss(stats, STATES)
+        as_of = None if is_agreed else _confirm_loss(stats, (*STATES, "waiting", "ended"))
         response = _sweep(cluster, "queue.delete", queue=queue, force=is_forced, as_of=as_of)
     if not response["ok"]:
         taken = response["in_flight"]
@@ -240,7 +254,9 @@ def absent(queue: str) -> str:
 def _confirm_loss(stats: dict[str, Any], states: Sequence[str]) -> str:
     """Prompts for confirmation that the messages in these states will be lost. Raises an error unless the user
     agrees. Returns the mark that spares the messages that arrive during the prompt."""
-    count = sum(stats[each] for each in states)
+    # An older node has neither records nor waiting messages.
+    counts = {**stats, **stats.get("records_by_state", {}), "ended": stats.get("records", 0)}
+    count = sum(counts.get(each, 0) for each in states)
     if not sys.stdin.isatty():
         raise click.UsageError(f"Messages that would be lost: {count}. Without a terminal, confirm with --yes.")
     if not confirm(f"Messages that will be lost: {count}. Continue?"):

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
+from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -33,11 +34,14 @@ from ..output import (
     warn,
 )
 from ..values import HELP, RAW_OPTION, Seconds, command_of, lines_of, looks_like_json_lines, value_of
-from .admin import ADMINISTRATION, GROUP_OPTION, STATES, absent, stats_of
+from .admin import ADMINISTRATION, ALL_STATES, GROUP_OPTION, RECORD_STATES, STATES, absent, stats_of
+from .batches import batch_command
+from .jobs import JOBS
 from .limits import RATES, held_back, in_words, is_held_back, limit_of, rate_text
 from .moves import MOVES
 from .schedules import COMMANDS, UNTIL_STARTED_OPTION, dedup_of
 from .sets import find_held_back, source_from, with_set_options
+from .waiting import WAIT_SECONDS_MAX
 
 if TYPE_CHECKING:
     from mufakat.holds import Scope
@@ -48,8 +52,6 @@ PEEK_MAX = 100
 GROUPS_MAX = 1_000
 #: Maximum number of messages in one `queue.deq` request.
 TAKEN_MAX = 1_000
-#: Maximum time that the cluster lets a consumer wait for a message.
-WAIT_SECONDS_MAX = 3600.0
 #: Maximum delay and maximum TTL of a message.
 DELAY_SECONDS_MAX = 366 * 86_400.0
 #: Maximum visibility timeout.
@@ -58,16 +60,12 @@ VISIBILITY_SECONDS_MAX = 12 * 3600.0
 DRAIN_SECONDS = 8
 #: What a nack can hold.
 HOLDS = ("group", "queue")
-#: Message state -> why a message in that state could not be cancelled.
-NOT_CANCELLED = {
-    "in_flight": "a consumer is working on it and is asked to stop",
-    "not_found": "it is already done, cancelled or a dead letter",
-}
 #: Message state -> the heading and the cell of the column that `peek` adds for that state.
 _STATE_COLUMNS: dict[str, tuple[str, Callable[[dict[str, Any]], str]]] = {
     "in_flight": ("CONSUMER", lambda row: f"{row['consumer']} via {row['node']}" if row.get("consumer") else NONE),
     "delayed": ("DUE IN", lambda row: seconds(row["due_in_s"])),
     "dead": ("WHY", lambda row: row.get("failed", {}).get("reason") or NONE),
+    **dict.fromkeys(RECORD_STATES, ("FORGOTTEN IN", lambda row: seconds(row["due_in_s"]))),
 }
 
 
@@ -97,7 +95,7 @@ def command() -> None:
     """Send and receive messages, and manage queues."""
 
 
-for _each in (*ADMINISTRATION, *COMMANDS, *MOVES):
+for _each in (*ADMINISTRATION, *COMMANDS, *MOVES, *JOBS, batch_command):
     command.add_command(_each)
 
 
@@ -114,6 +112,10 @@ for _each in (*ADMINISTRATION, *COMMANDS, *MOVES):
 @click.option("--group", metavar="NAME", help="Message group. By default, its messages run one at a time.")
 @click.option("--once", "dedup_id", metavar="NAME", help="Skip if the queue has a message with this name.")
 @UNTIL_STARTED_OPTION
+@click.option("--kept", "is_kept", is_flag=True, help="With --once, also count a job that is dead or remembered.")
+@click.option("--keep", type=Seconds(above=True, most=DELAY_SECONDS_MAX), help="Time to remember the ended job.")
+@click.option("--batch", metavar="NAME", help="Add the message to this open batch. Needs --member.")
+@click.option("--member", metavar="KEY", help="Its key in the batch. With --lines, the keys are KEY:1, KEY:2 etc.")
 @click.option("--header", "headers", metavar="NAME=TEXT", multiple=True, help="A message header. Can be repeated.")
 @click.option("--key", metavar="NAME", help="Idempotency key: a repeat within ten minutes enqueues nothing.")
 @with_cluster_and_json
@@ -127,6 +129,9 @@ def send_command(
     ttl: float | None,
     group: str | None,
     dedup_id: str | None,
+    keep: float | None,
+    batch: str | None,
+    member: str | None,
     headers: tuple[str, ...],
     key: str | None,
     *,
@@ -134,12 +139,18 @@ def send_command(
     is_raw: bool,
     has_lines: bool,
     until_started: bool,
+    is_kept: bool,
 ) -> None:
     if at is not None and delay is not None:
         raise click.UsageError("--at and --delay cannot be combined: both set the delivery time.")
     options: dict[str, Any] = {"delay": delay, "not_before": at, "priority": priority, "ttl": ttl, "group": group}
     options["headers"] = dict(map(_header, headers)) or None
-    options["dedup"] = dedup_of(dedup_id, until_started=until_started)
+    options["dedup"] = dedup_of(dedup_id, until_started=until_started, is_kept=is_kept)
+    if (batch is None) != (member is None):
+        raise click.UsageError("Give both --batch and --member, which is the key of the message in its batch.")
+    if batch is not None and dedup_id is not None:
+        raise click.UsageError("--once and --batch cannot be combined: --member already prevents duplicates.")
+    options |= {"keep": keep, "batch": batch, "member": member}
     if has_lines:
         if is_raw:
             raise click.UsageError("--raw and --lines cannot be combined: bytes have no lines. Use --text.")
@@ -155,7 +166,7 @@ def send_command(
     if "warning" in response:
         warn(response["warning"])
     if response.get("duplicate"):
-        note(f"`{dedup_id}` is already in the queue.")
+        note(f"`{dedup_id}` was already sent." if batch is None else f"`{member}` is already in the batch.")
     cluster.print_response(response, lambda: click.echo(response["msg_id"]))
 
 
@@ -166,7 +177,7 @@ def _send_lines(
 
     Args:
         lines: the values by line number.
-        options: the request fields of every message.
+        options: the request fields of every message. Its line number is appended to `member`.
         key: the idempotency key of the whole input.
     """
     # Imported late, so that `--help` stays fast.
@@ -179,17 +190,26 @@ def _send_lines(
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     common = {name: value for name, value in options.items() if value is not None}
+
+    def message_of(number: int, value: Any) -> dict[str, Any]:
+        member = {"member": f"{common['member']}:{number}"} if "member" in common else {}
+        return {"payload": value, **common, **member}
+
     ids: list[str] = []
+    known = 0
     try:
-        for batch in batches({"payload": value, **common} for value in lines.values()):
+        for batch in batches(starmap(message_of, lines.items())):
             batch_key = prefix and f"{prefix}-{len(ids)}"
             response = cluster.ask("queue.enq_batch", idempotency_key=batch_key, queue=queue, messages=batch)
             if "warning" in response and not ids:
                 warn(response["warning"])
             ids += response["msg_ids"]
+            known += len(response.get("duplicates", ()))
     finally:
         if 0 < len(ids) < len(lines):
             click.echo(f"Sending stopped at line {[*lines][len(ids)]}. All earlier lines were sent.", err=True)
+    if known:
+        warn(f"Lines that were skipped, because the batch already has their keys: {known}.")
 
     def show() -> None:
         if ids:
@@ -268,6 +288,9 @@ def receive_command(
             else:
                 # Escape line breaks, so that each message takes one line.
                 click.echo(start + visible(as_text(each["payload"])))
+            if "source" in each:
+                why = f": {each['failure']}" if "failure" in each else "."
+                click.echo(visible(f"Message {each['msg_id']} has failed in `{each['source']}`{why}"), err=True)
         if not is_done:
             note(f"To prevent redelivery, acknowledge with {suggest('queue', 'ack', *receipts)}.")
 
@@ -432,26 +455,9 @@ def nack_command(
     cluster.print_response(response, lambda: None)
 
 
-@command.command("cancel")
-@click.argument("ids", metavar="ID...", nargs=-1, required=True)
-@with_cluster_and_json
-def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
-    """Cancel messages, so that they are not delivered.
-
-    ID is the id that `send` printed. The exit code is 3 if a consumer is working on one of the messages, and 5 if
-    one of them is already done.
-    """
-    response = cluster.ask("queue.cancel", msg_ids=ids)
-    states = [each["state"] for each in response["results"]]
-    left = [f"{id}: {NOT_CANCELLED[state]}" for id, state in zip(ids, states, strict=True) if state in NOT_CANCELLED]
-    if left:
-        raise (Conflict if "in_flight" in states else NotFound)(f"{'; '.join(left)}.", response)
-    cluster.print_response(response, lambda: None)
-
-
 @command.command("peek")
 @click.argument("queue")
-@click.option("--state", type=click.Choice(STATES), default="ready", show_default=True)
+@click.option("--state", type=click.Choice(ALL_STATES), default="ready", show_default=True)
 @click.option("--contains", metavar="TEXT", help="Only messages whose value contains this text.")
 @GROUP_OPTION
 @click.option("--id", "msg_id", metavar="ID", help="Only this message, in any state.")
@@ -459,7 +465,11 @@ def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
 @limit_option(on_terminal=10)
 @with_cluster_and_json
 def peek_command(cluster: Cluster, msg_id: str | None, limit: int | None, **filters: Any) -> None:
-    """Show messages of QUEUE without receiving them."""
+    """Show messages of QUEUE without receiving them.
+
+    `waiting` is a final message that waits for its batch. The states after it are those of records, which stay for
+    the `keep` of their job. `ended` stands for all records.
+    """
 
     def pages() -> Iterator[Page]:
         for page in cluster.pages("queue.peek", "messages", limit, page_max=PEEK_MAX, msg_id=msg_id, **filters):
@@ -528,6 +538,8 @@ def _rank(queue: Page, sort: str) -> float:
 
 #: What applies while one of these settings is unset.
 _UNSET = {"retry_delay": "default backoff", **dict.fromkeys(("max_dead", "max_dead_bytes", "dead_ttl"), "no limit")}
+#: The statistics that are shown only if they are not 0.
+_OF_JOBS = ("waiting", "records", "record_bytes", "results_missing_total")
 
 
 @command.command("stats")
@@ -542,6 +554,8 @@ def stats_command(cluster: Cluster, queue: str, group: str | None) -> None:
 
     def show() -> None:
         text = {name: value for name, value in response.items() if name not in ("ok", "queue", "exists", "settings")}
+        text = {name: value for name, value in text.items() if value or name not in _OF_JOBS}
+        text |= {f"records {state}": count for state, count in text.pop("records_by_state", {}).items()}
         if limit := text.get("limited_by"):
             text["limited_by"] = in_words(limit)
         rows = [(name.replace("_", " "), NONE if value is None else value) for name, value in text.items()]
@@ -624,6 +638,10 @@ def _remarks(queue: dict[str, Any], sort: str | None) -> str:
         remarks.append(f"running for {seconds(queue['oldest_running_s'])}")
     if count := queue["dead_elsewhere"]:
         remarks.append(f"{count} dead in {queue['settings']['dead_letter_queue']}")
+    if count := queue.get("waiting"):
+        remarks.append(f"{count} waiting for a batch")
+    if count := queue.get("records"):
+        remarks.append(f"{count} {'record' if count == 1 else 'records'}")
     return ", ".join(remarks)
 
 

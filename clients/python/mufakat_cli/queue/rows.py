@@ -25,9 +25,12 @@ class QueueRow(Struct, frozen=True):
     in_flight: int = 0
     delayed: int = 0
     dead: int = 0
+    waiting: int = 0
+    records: int = 0
     dead_elsewhere: int = 0
     bytes: int = 0
     dead_bytes: int = 0
+    record_bytes: int = 0
     dead_fullness: float = 0
     oldest_age_s: float | None = None
     oldest_running_s: float | None = None
@@ -40,7 +43,7 @@ class QueueRow(Struct, frozen=True):
 
     @property
     def unfinished(self) -> int:
-        return self.ready + self.in_flight + self.delayed
+        return self.ready + self.in_flight + self.delayed + self.waiting
 
     @property
     def has_limits(self) -> bool:

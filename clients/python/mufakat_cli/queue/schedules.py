@@ -19,11 +19,14 @@ UNTIL_STARTED_OPTION = click.option(
 )
 
 
-def dedup_of(dedup_id: str | None, *, until_started: bool) -> str | None:
-    """Returns the request field `dedup` for the options --once and --until-started."""
-    if until_started and dedup_id is None:
-        raise click.UsageError("--until-started needs --once NAME, which names the duplicates.")
-    return "until_started" if until_started else None
+def dedup_of(dedup_id: str | None, *, until_started: bool, is_kept: bool = False) -> str | None:
+    """Returns the request field `dedup` for the options --once, --until-started and --kept."""
+    if until_started and is_kept:
+        raise click.UsageError("--until-started and --kept cannot be combined: both set how long a name counts.")
+    if (until_started or is_kept) and dedup_id is None:
+        option = "--kept" if is_kept else "--until-started"
+        raise click.UsageError(f"{option} needs --once NAME, which names the duplicates.")
+    return "kept" if is_kept else "until_started" if until_started else None
 
 
 @click.command(
