@@ -1,7 +1,8 @@
 """Asks every API operation, over HTTP and the stream, with every role, with and without a prefix.
 
-In a request, `@` stands for the beginning of a name, `#message` for a message in flight and `#move` for a move. Each
-request is sent once with only the token's own names, and once more for each place with another team's name there.
+In a request, `@` stands for the beginning of a name, `#message` for a message in flight, `#move` for a move and
+`#batch` for an open batch. Each request is sent once with only the token's own names, and once more for each place
+with another team's name there.
 """
 
 import json
@@ -19,6 +20,7 @@ LOCK, MESSAGE = {"key": "@lock", "client_id": "c"}, {"msg_id": "#message"}
 RESTORE = {"group": "lock", "life": "r06449c1d2e3f00-9c0d1e77a1b2"}
 #: Any token may send an outdated receipt, because it has no effect. So the test inserts the current one.
 DELIVERY = MESSAGE | {"receipt": "RECEIPT"}
+MEMBER = {"queue": "@q", "batch": "#batch", "member": "a"}
 ITEM = {"key": "@key", "val": 1, "tags": ["@tag"]}
 
 #: The required role, and requests that together use every field with a name or an id.
@@ -68,15 +70,18 @@ REQUESTS = {
     "lock.status": ("reader", {"key": "@lock"}, {"name": "@lock"}),
     "lock.list": ("reader", {}),
     "lock.graph": ("reader", {}, {"key": "@lock"}),
-    "queue.enq": ("client", {"queue": "@q", "value": 1}),
-    "queue.push": ("client", {"queue": "@q", "payload": 1}),
-    "queue.enq_batch": ("client", {"queue": "@q", "messages": [{"payload": 1}, {"payload": 2, "queue": "@r"}]}),
+    "queue.enq": ("client", {"queue": "@q", "value": 1}, MEMBER | {"value": 1}),
+    "queue.push": ("client", {"queue": "@q", "payload": 1}, MEMBER | {"payload": 1}),
+    "queue.enq_batch": (
+        "client",
+        {"queue": "@q", "messages": [{"payload": 1}, {"payload": 2, "queue": "@r"}, MEMBER | {"payload": 3}]},
+    ),
     "queue.deq": ("client", {"queue": "@q"}),
     "queue.consume": ("client", {"queue": "@flight"}),
     "queue.pop": ("client", {"queue": "@q"}),
     "queue.ack": (
         "client",
-        MESSAGE | {"then": [{"payload": 1, "queue": "@q"}]},
+        MESSAGE | {"then": [{"payload": 1, "queue": "@q"}, MEMBER | {"payload": 2}], "result": 1},
         {"messages": ["#message", MESSAGE]},
     ),
     "queue.ack_batch": ("client", {"messages": ["#message", MESSAGE]}),
@@ -95,6 +100,12 @@ REQUESTS = {
     "queue.list": ("reader", {}),
     "queue.activity": ("reader", {}),
     "queue.peek": ("reader", {"queue": "@q"}, MESSAGE),
+    "queue.job": ("reader", MESSAGE, {"queue": "@q", "dedup_id": "a"}),
+    "queue.batch.open": ("client", {"name": "@child", "parent": "#batch", "final": [{"queue": "@r", "payload": 1}]}),
+    "queue.batch.close": ("client", {"name": "#batch"}),
+    "queue.batch.cancel": ("client", {"name": "#batch"}),
+    "queue.batch": ("reader", {"name": "#batch"}),
+    "queue.batches": ("reader", {}),
     "queue.schedule": ("client", {"name": "@daily", "queue": "@q", "payload": 1, "every": 86_400}),
     "queue.unschedule": ("client", {"name": "@daily", "queue": "@q"}),
     "queue.schedules": ("reader", {}),
@@ -145,6 +156,9 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
     found, expected, delivery = {}, {}, {"receipt": ""}
 
     async def new_id(kind, prefix):
+        if kind == "batch":
+            await site.ask(ADMIN, "queue.batch.open", name=(batch := f"{prefix}{name}-{len(found)}"))
+            return batch
         if kind == "move":
             await site.ask(ADMIN, "queue.config", queue=f"{prefix}empty")
             return (await site.ask(ADMIN, "queue.move", queue=f"{prefix}empty"))["move_id"]
