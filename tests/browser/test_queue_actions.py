@@ -148,6 +148,25 @@ def test_delete_is_refused_after_a_new_message(page, port):
     assert stats(port, "act-delete")["ready"] == 2
 
 
+def test_records_and_waiting_messages_are_found_and_counted(page, port):
+    [done] = send(port, "act-kept", "x")
+    page.goto("/#/queues?queue=act-kept&state=settings")
+    page.get_by_role("spinbutton", name="Remember ended jobs").fill("600")
+    confirm(open_dialog(page, "Change settings"))
+    wait_until(lambda: stats(port, "act-kept")["settings"]["keep"] == 600)
+    ask(port, "/queue/ack", receive(port, "act-kept"))
+    final = [{"queue": "act-kept", "payload": 1}]
+    [waiting] = ask(port, "/queue/batch/open", {"name": "act-kept", "final": final})[1]["msg_ids"]
+
+    for message, text in ((done, "has ended."), (waiting, "waits for its batch.")):
+        page.goto(f"/#/queues?queue=act-kept&state=ready&text={message}")
+        expect(page.get_by_text(f"Message {message} {text}")).to_be_visible()
+    expect(page.get_by_text("1 record of ended jobs, 1 message waiting for a batch")).to_be_visible()
+    expect(open_dialog(page, "Delete queue")).to_contain_text(
+        re.compile(r"and 1 message,.*loses 1 record", re.DOTALL)
+    )
+
+
 def test_pause_and_settings_are_refused_after_a_change_by_another_client(page, port):
     send(port, "act-config", "x")
     page.goto("/#/queues?queue=act-config&state=settings")

@@ -59,7 +59,7 @@ function resumePlan({ queue, settings_version: version }) {
 }
 
 function deletePlan(site, scope, is) {
-  const { queue, mark, in_flight: inFlight } = is;
+  const { queue, mark, in_flight: inFlight, waiting = 0, records = 0 } = is;
   const report = ({ deleted, schedules }) => {
     if (!deleted) return "The queue was already deleted.";
     if (schedules) return `The queue is deleted. These schedules will recreate it: ${visible(schedules.join(", "))}.`;
@@ -68,7 +68,8 @@ function deletePlan(site, scope, is) {
   };
   return {
     says: html`<p><${Subject} queue=${queue} /> is deleted permanently, with its settings and ${
-      plural(is.ready + is.delayed + is.dead + inFlight, "message")}, in all message groups.
+      plural(is.ready + is.delayed + is.dead + inFlight + waiting, "message")}, in all message groups.
+      ${records ? ` It also loses ${plural(records, "record")} of ended jobs, with their results.` : ""}
       ${inFlight ? ` In flight: ${count(inFlight)}. Their consumers keep working.` : ""}
       ${is.dead_elsewhere ? html` Its dead letters in <${Subject} queue=${is.settings.dead_letter_queue} /> stay there.` : null}</p>`,
     // Use `force` only if the dialog warns about in-flight messages.

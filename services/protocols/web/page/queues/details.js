@@ -4,7 +4,7 @@ import { html, useRef } from "../../vendor/htm-preact/standalone.module.js";
 import { Past } from "../charts/item_charts.js";
 import { Problem, useAnswer } from "../shared/components.js";
 import { Details } from "../shared/details_panel.js";
-import { bytes, count, duration } from "../shared/format.js";
+import { bytes, count, duration, plural } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { change, withoutEmpty } from "../shared/route.js";
 import { Status, useScope } from "../shared/scope.js";
@@ -70,6 +70,8 @@ function Says({ is }) {
   if (!is.exists) return html`<strong>This queue does not exist.</strong> The first message creates it.`;
   const letters = is.settings.dead_letter_queue;
   return html`${bytes(is.bytes)}<${Full} is=${is} />${is.settings.paused ? ", paused: nothing is delivered" : ""}${
+    is.records ? `, ${plural(is.records, "record")} of ended jobs` : ""}${
+    is.waiting ? `, ${plural(is.waiting, "message")} waiting for a batch` : ""}${
     limitOf(is) ? `, limited by ${limitOf(is)}` : ""}${is.held_for_s ? `, held for another ${duration(is.held_for_s)}` : ""}${
     is.longest_snoozed_id ? html`, <${LongestSnoozed} is=${is} />` : null}${
     letters ? html`, dead letters go to <a href=${toQueue(letters)}><${Name} of=${letters} /></a>` : null}`;

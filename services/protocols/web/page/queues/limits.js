@@ -35,7 +35,7 @@ export function limitOf(is, limit = is.limited_by) {
 /** Tags a queue that has no room for another message of its average size, or too many dead letters. */
 export function Full({ is }) {
   if (is.dead_fullness > 1) return html` <${Tag} kind="gone">full of dead letters<//>`;
-  const held = is.ready + is.in_flight + is.delayed;
+  const held = is.ready + is.in_flight + is.delayed + (is.waiting ?? 0) + (is.records ?? 0);
   const size = is.bytes - is.dead_bytes;
   const needed = size + size / Math.max(1, held) + (is.rate_bytes ?? 0);
   return held >= is.settings.max_messages || needed > is.settings.max_bytes ? html` <${Tag} kind="gone">full<//>` : null;

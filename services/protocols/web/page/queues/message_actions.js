@@ -89,7 +89,8 @@ function purgePlan(site, { queue, state, group }, counts) {
   return {
     says: html`<p>${plural(counts[state], noun)} of <${Subject} queue=${queue} group=${group} />${
       " will be deleted permanently: all, on all pages."}</p>
-      <p>Messages that reach this state from now on stay.</p>`,
+      <p>Messages that reach this state from now on stay.</p>
+      ${counts.settings.keep ? html`<p>Their records stay for the queue's <code>keep</code>, and count towards its limits.</p>` : null}`,
     ...sweepPlan(site, "queue.purge", { queue, state, group, as_of: counts.mark }, report),
   };
 }

@@ -58,5 +58,7 @@ function Forwarded({ is, query: { queue, text, group } }) {
 function OnOtherTab({ site, query: { queue, state, text } }) {
   const { answer } = useAnswer(site, "queue.peek", { queue, msg_id: text }, { isOptional: true });
   if (!answer?.state || answer.state === state) return null;
+  if (answer.state === "waiting") return html`<p>Message ${text} waits for its batch.</p>`;
+  if (!(answer.state in STATES)) return html`<p>Message ${text} has ended. <code>mufakat queue job ${text}</code> shows its record.</p>`;
   return html`<p>Message ${text} is under <a href=${toQueue(queue, { state: answer.state, text })}>${STATES[answer.state]}</a>.</p>`;
 }

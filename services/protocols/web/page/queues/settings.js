@@ -23,6 +23,7 @@ const SETTINGS = {
   retry_delay_max: ["Maximum retry delay, seconds", exactDuration, "The delay stops growing here."],
   message_ttl: ["Time to live, seconds", seconds, "A waiting message expires after this time, unless it has its own TTL. 0: never."],
   dedup_window: ["Deduplication window, seconds", exactDuration, "How long a dedup_id in window mode blocks duplicates."],
+  keep: ["Remember ended jobs, seconds", seconds, "A job's status and result stay this long, unless it has its own time. Its record counts as a message. 0: no records."],
   max_messages: ["Messages", count, "Above this, new messages are refused. Dead letters do not count."],
   max_bytes: ["Bytes", exactBytes, "Above this, new messages are refused. The dead letters may take as much again. Until it is set, it follows the disk limit."],
   dead_letter_queue: ["Dead-letter queue", queueName, "New dead letters become messages of that queue, under its settings. It is created if necessary. While it is full, they stay here. Empty: keep them here."],
