@@ -22,7 +22,7 @@ INTERNAL_MEMBERS = frozenset({
     "ClientBase.wait_requests", "Draft.body", "Held.guard", "Held.on_closed", "Held.on_lost", "Holder.on_closed",
     "Holder.on_lost", "Lock.for_leading", "Message.check_awaited", "Message.conclude", "Message.end_by",
     "Message.end_through", "Message.fail", "Message.interrupt", "Message.on_entered", "Message.on_lost",
-    "Message.renew", "Message.renew_through",
+    "Message.on_returned", "Message.renew", "Message.renew_through",
 })  # fmt: skip
 #: Classes whose methods are those of another class on the page, or are called only by a framework.
 WITHOUT_MEMBERS = frozenset({

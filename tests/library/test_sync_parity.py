@@ -17,12 +17,12 @@ WITH_ASYNCIO = {
     "Lock": {"for_leading"},
     "Held": {"guard", "on_closed", "on_lost"},
     "Message": {
-        "check_awaited", "conclude", "end_by", "end_through", "fail", "interrupt", "on_entered", "on_lost", "renew",
-        "renew_through",
+        "check_awaited", "conclude", "end_by", "end_through", "fail", "interrupt", "on_entered", "on_lost",
+        "on_returned", "renew", "renew_through",
     },
 }  # fmt: skip
 
-SHARED = ("Client", "Lock", "Held", "Queue", "Queues", "Message", "DeadLetters", "Cache")
+SHARED = ("Client", "Lock", "Held", "Queue", "Queues", "Message", "DeadLetters", "Cache", "Job", "Batch")
 
 
 def surface(kind: type) -> dict[str, object]:

@@ -14,22 +14,28 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from ._working.job_runner import current_message
     from .backoff import Backoff
+    from .batches import Batch, BatchStatus, Member
     from .caches import Cache, Change, Versioned
     from .client import Client, connect
     from .errors import (
         AlreadyDone,
         Deadlock,
         Fenced,
+        JobFailed,
+        JobNotFound,
+        JobTimeout,
         LockLost,
         LockTimeout,
         MufakatError,
         OutcomeUnknown,
         Overloaded,
         Refused,
+        ResultMissing,
         Unavailable,
         VersionMismatch,
     )
     from .holds import Hold
+    from .jobs import Job, JobStatus
     from .locks import Held, Leadership, Lock, LockHolder
     from .messages import Draft, Message
     from .middleware import Middleware, Send
@@ -45,6 +51,8 @@ if TYPE_CHECKING:
 __all__ = [
     "AlreadyDone",
     "Backoff",
+    "Batch",
+    "BatchStatus",
     "Cache",
     "Change",
     "Client",
@@ -56,11 +64,17 @@ __all__ = [
     "GroupLimits",
     "Held",
     "Hold",
+    "Job",
+    "JobFailed",
+    "JobNotFound",
+    "JobStatus",
+    "JobTimeout",
     "Leadership",
     "Lock",
     "LockHolder",
     "LockLost",
     "LockTimeout",
+    "Member",
     "Message",
     "Middleware",
     "Move",
@@ -72,6 +86,7 @@ __all__ = [
     "Queues",
     "Refused",
     "Reject",
+    "ResultMissing",
     "Schedule",
     "Send",
     "Snooze",
@@ -87,11 +102,13 @@ __all__ = [
 _NAMES = {
     "_working.job_runner": "current_message",
     "backoff": "Backoff",
+    "batches": "Batch BatchStatus Member",
     "caches": "Cache Change Versioned",
     "client": "Client connect",
-    "errors": "AlreadyDone Deadlock Fenced LockLost LockTimeout MufakatError OutcomeUnknown "
-    "Overloaded Refused Unavailable VersionMismatch",
+    "errors": "AlreadyDone Deadlock Fenced JobFailed JobNotFound JobTimeout LockLost LockTimeout MufakatError "
+    "OutcomeUnknown Overloaded Refused ResultMissing Unavailable VersionMismatch",
     "holds": "Hold",
+    "jobs": "Job JobStatus",
     "locks": "Held Leadership Lock LockHolder",
     "messages": "Draft Message",
     "middleware": "Middleware Send",

@@ -13,6 +13,7 @@ from ._queueing.sending import send_all
 from ._runtime.awaiting import methods_must_be_awaited
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
+from .batches import BATCH_KEEP_SECONDS, Batch, BatchBlock, Finals, current_batch
 from .caches import Cache
 from .locks import Lock
 from .messages import RETRY, Draft
@@ -206,6 +207,54 @@ class Client(ClientBase):
             ValueError: there are more than 1,000 drafts.
         """
         return await send_all(self, drafts, key)
+
+    def batch(
+        self,
+        *,
+        then: Finals = (),
+        on_failure: Finals = (),
+        on_end: Finals = (),
+        name: str | None = None,
+        parent: Batch | str | None = None,
+        keep: float | None = BATCH_KEEP_SECONDS,
+    ) -> BatchBlock:
+        """Returns a context manager that opens a `Batch`, and closes it when all members are stored::
+
+            async with mk.batch(then=merges.draft(document), on_failure=alerts.draft(document)) as batch:
+                for page in pages:
+                    await batch.send(scans, page)
+
+        In a job, a retry continues the same batch, and adds each member once. So the batch stays open if the block
+        raises. Outside a job, it is then cancelled, unless it existed before the block.
+
+        Args:
+            then: one or several results of `Queue.draft`. These *final jobs* start if all members are done.
+            on_failure: final jobs that start if all members have ended, and one has failed.
+            on_end: final jobs that start in both cases. A batch has at most 16 final jobs.
+            name: if a batch has this name, the block continues it, and its final jobs stay as they are. In a job,
+                the default comes from the message's queue and id. Otherwise it is random.
+            parent: a batch or its name. The new batch is one of its members.
+            keep: seconds for which each member and final job is remembered after its end. It must last until the
+                results are read. With None, the settings of the queues apply.
+
+        Raises:
+            Refused: the batch exists, and was cancelled (`reason` is `batch_cancelled`).
+            RuntimeError: a job opens batches without a `name` in several tasks or threads.
+            ValueError: a final job has a `delay`, an `at` or a `dedup_id`.
+        """
+        return BatchBlock(self, {"succeeded": then, "failed": on_failure, "ended": on_end}, name, parent, keep)
+
+    def get_batch(self, name: str) -> Batch:
+        """Returns the existing batch with this name, without a request."""
+        return Batch(self, name)
+
+    def current_batch(self) -> Batch:
+        """Returns the batch of the calling job. A final job reads the results from it, and a member can add members.
+
+        Raises:
+            RuntimeError: the caller is not a member or a final job.
+        """
+        return current_batch(self)
 
     def cache(self, *, prefix: str = "", evictable: bool = False) -> Cache:
         """Returns the cache.

@@ -7,6 +7,10 @@
     ├── Deadlock           waiting would cause a deadlock: release your locks, then retry
     ├── Fenced             a newer holder of the lock has a higher fencing token: stop
     ├── VersionMismatch    the value has changed: read it again and decide again
+    ├── JobFailed          the job is dead, cancelled, expired, purged or skipped: see `state` and `failure`
+    ├── JobTimeout         the job or the batch has not ended in time: wait again, or cancel it
+    ├── JobNotFound        the job or the batch is unknown or forgotten: check the id, or raise `keep`
+    ├── ResultMissing      the job has no stored result: correct the worker, or free some space
     ├── OutcomeUnknown     the request may have run, or may still run: check before you repeat it
     ├── Unavailable        not executed, because no node could serve it in time: retry later
     ├── Overloaded         not executed, because of load or a limit: send less, or free some space
@@ -80,6 +84,36 @@ class VersionMismatch(MufakatError):
     def version(self) -> int:
         """The current version, or 0 if the key is absent."""
         return int(self.facts.get("version", 0))
+
+
+class JobFailed(MufakatError):
+    """The job has ended without success, so it has no result."""
+
+    @property
+    def state(self) -> str:
+        """`dead`, `cancelled`, `expired`, `purged` or `skipped`. A child batch is `failed` or `cancelled`."""
+        return self.reason
+
+    @property
+    def failure(self) -> str | None:
+        """The reason of the last failed attempt, or None."""
+        reason: str | None = self.facts.get("failed", {}).get("reason")
+        return reason
+
+
+class JobTimeout(MufakatError):
+    """The job or the batch has not ended within the `timeout`. It continues."""
+
+
+class JobNotFound(MufakatError):
+    """The job or the batch does not exist, or has ended and is no longer remembered."""
+
+
+class ResultMissing(MufakatError):
+    """The job is done, but its result was too large, did not fit or could not be encoded.
+
+    `Batch.results` also raises it for an unfinished member. `reason` is then `unfinished`.
+    """
 
 
 class OutcomeUnknown(MufakatError):

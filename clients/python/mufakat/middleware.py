@@ -28,7 +28,8 @@ class Middleware:
         """Returns a context manager that encloses one request with its retries, and sees its error.
 
         The requests are those of `send`, `send_all`, `Message.ack(then=...)` and each batch of `send_many`. If such
-        an `ack` returns False, the context manager sees `Refused`.
+        an `ack` returns False, the context manager sees `Refused`. A `Batch` has one request for its final jobs, and
+        its members share requests. Such a request has the context variables of one of the block's sends.
         """
         return nullcontext()
 

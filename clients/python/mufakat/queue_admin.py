@@ -173,6 +173,8 @@ class Administering:
         `concurrency`, `per_second` and `burst` limit the deliveries to all workers together. `group_concurrency`,
         `group_per_second` and `group_burst` do so for each message group. `paused=False` also ends a hold.
 
+        `keep` is the time in seconds for which each job is remembered after its end. 0 turns that off.
+
         Raises:
             Refused: a setting is invalid.
         """
@@ -240,7 +242,8 @@ class Administering:
         """Removes messages and returns their number. With access tokens, this requires the role `admin`.
 
         Args:
-            state: `ready`, `delayed`, `dead` or `in_flight`. By default, all except `in_flight`.
+            state: `ready`, `delayed`, `dead`, `in_flight` or `waiting`; the state of remembered jobs, such as
+                `done`; or `ended` for all of those. By default, the first three.
             group: remove only the messages of this message group.
             as_of: the field `mark` of an earlier result of `stats`. It protects messages that you have not seen:
                 those that have entered the queue or their state since then stay.
@@ -273,7 +276,7 @@ class Administering:
 
     async def stats(self, *, group: str | None = None) -> dict[str, Any]:
         """Returns the statistics of the queue, or of one message group: `ready`, `in_flight`, `delayed`, `dead` and
-        more."""
+        more. For the queue, `waiting` counts the final jobs of batches, and `records` the remembered jobs."""
         return await self.client.calls.ask("queue.stats", subject_of(self.name, group), changes=False)
 
     async def largest_groups(self, limit: int = 20) -> list[dict[str, Any]]:

@@ -12,6 +12,7 @@ from typing import Any, Literal, Protocol, overload
 
 from ._client.base import ClientBase
 from ._consuming.message import ack_many
+from ._queueing.ends import ask_status
 from ._queueing.sending import enqueue
 from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import concurrency_of, key_of, seconds, several_payloads, text
@@ -23,13 +24,16 @@ from ._working.annotations import ANNOTATION, check_annotation, check_runs, payl
 from ._working.handler import Handler
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
+from .errors import JobNotFound
+from .jobs import KEEP_SECONDS, Job
 from .messages import RETRY, Consumer, Draft, Message, Source
 from .moves import Moving
 from .queue_admin import Administering, DeadLetters
 from .schedules import Scheduling
 
-#: How long a `dedup_id` blocks duplicates: until the message is done, while it waits, or for the `dedup_window`.
-Dedup = Literal["until_done", "until_started", "window"]
+#: How long a `dedup_id` blocks duplicates: until the message is done, while it waits, for the `dedup_window`, or
+#: while the job exists or is remembered.
+Dedup = Literal["until_done", "until_started", "window", "kept"]
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -247,6 +251,7 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
         dedup_id: str | None = None,
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
+        keep: float | None = None,
     ) -> str:
         """Enqueues a message. The message is stored when this call returns.
 
@@ -263,8 +268,11 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
             group: the message group. Its messages are delivered in order, by default one at a time.
             dedup_id: a deduplication id. While it is in use, no other message with this id is enqueued.
             dedup: how long the `dedup_id` is in use: `until_done`, `until_started` (only while the message waits,
-                so that a change during its run causes one more run), or `window` for the queue's `dedup_window`.
+                so that a change during its run causes one more run), `window` for the queue's `dedup_window`,
+                or `kept` while the job exists or is remembered.
             headers: metadata, which the consumer gets as `Message.headers`.
+            keep: seconds for which the job and its result are remembered after its end. The default is the queue's
+                setting.
 
         Returns:
             The id of the new message, or of the existing message with the same `dedup_id`.
@@ -282,8 +290,60 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
             dedup_id=dedup_id,
             dedup=dedup,
             headers=headers,
+            keep=keep,
         )
         return self._sent_id(await enqueue(self.client, "queue.push", draft.body, key_of(key)))
+
+    async def submit(
+        self,
+        payload: Carried,
+        *,
+        key: str | None = None,
+        delay: float = 0.0,
+        at: datetime | None = None,
+        priority: int = 0,
+        ttl: float | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
+        dedup: Dedup = "until_done",
+        headers: Mapping[str, Any] | None = None,
+        keep: float = KEEP_SECONDS,
+    ) -> Job:
+        """Like `send`, but the job is remembered after its end, by default for an hour. Returns its `Job`::
+
+        job = await reports.submit(Report(year=2026))
+        print(await job.result(timeout=30))
+        """
+        return Job(
+            self.client,
+            await self.send(
+                payload,
+                key=key,
+                delay=delay,
+                at=at,
+                priority=priority,
+                ttl=ttl,
+                group=group,
+                dedup_id=dedup_id,
+                dedup=dedup,
+                headers=headers,
+                keep=keep,
+            ),
+        )
+
+    def job(self, id: str) -> Job:
+        """Returns the job with this id, without a request. A job that is in another queue counts as unknown."""
+        return Job(self.client, id, self.name)
+
+    async def find_job(self, dedup_id: str) -> Job | None:
+        """Returns the job that reserves this `dedup_id`, or None. With `dedup="kept"`, an ended job does so too."""
+        try:
+            told = await ask_status(
+                self.client, "queue.job", {"queue": self.name, "dedup_id": text(dedup_id, "dedup_id")}, 0.0
+            )
+        except JobNotFound:
+            return None
+        return Job(self.client, told["msg_id"])
 
     def _sent_id(self, answer: Mapping[str, Any]) -> str:
         if "warning" in answer:
@@ -300,6 +360,7 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
         ttl: float | None = None,
         group: str | None = None,
         headers: Mapping[str, Any] | None = None,
+        keep: float | None = None,
     ) -> list[str]:
         """Enqueues several messages in order and returns their ids.
 
@@ -310,7 +371,7 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
             TypeError: `payloads` is one value, such as a string, a dict or a model.
         """
         ids: list[str] = []
-        common = _option_fields(delay, at, priority, ttl, group, headers)
+        common = _option_fields(delay, at, priority, ttl, group, headers, keep)
         stored = (stored_payload(each, self._type, self.name) for each in several_payloads(payloads))
         for batch in await checked_batches(stored) if isinstance(payloads, Collection) else batches(stored):
             body = {"queue": self.name, "messages": [{"payload": each, **common} for each in batch]}
@@ -332,9 +393,10 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
         dedup_id: str | None = None,
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
+        keep: float | None = None,
     ) -> Draft:
         """Prepares a message for `Client.send_all` or `Message.ack(then=...)`, which send atomically; see `send`."""
-        common = _option_fields(delay, at, priority, ttl, group, headers, dedup_id, dedup)
+        common = _option_fields(delay, at, priority, ttl, group, headers, keep, dedup_id, dedup)
         return Draft({"queue": self.name, "payload": stored_payload(payload, self._type, self.name), **common})
 
     async def cancel(self, *ids: str) -> dict[str, str]:
@@ -368,6 +430,7 @@ def _option_fields(
     ttl: float | None,
     group: str | None,
     headers: Mapping[str, Any] | None,
+    keep: float | None,
     dedup_id: str | None = None,
     dedup: Dedup = "until_done",
 ) -> dict[str, Any]:
@@ -388,6 +451,8 @@ def _option_fields(
             raise TypeError(f'`headers` is {headers!r}, but must be a mapping such as {{"trace": "4bf9"}}.')
         body["headers"] = {text(name, "headers"): value for name, value in headers.items()}
         check_parts(body["headers"])
+    if keep is not None:
+        body["keep"] = seconds(keep, "keep", above=True)
     if dedup_id is None and dedup != "until_done":
         raise ValueError("`dedup` requires a `dedup_id`.")
     if dedup_id is not None:
@@ -411,9 +476,10 @@ def _moment(at: datetime) -> str:
 class Worker[**Arguments]:
     """Calls a function with the payload of each message. `Queue.worker` or `Queues.worker` creates it.
 
-    A message is acknowledged when the function returns. If the function raises, the message is redelivered after a
-    delay, or becomes a dead letter after the last attempt. Raising `Hold` also delays other messages. A function
-    without `async` runs in a thread. Calling the worker object calls the function directly.
+    A message is acknowledged when the function returns. If the job has a `keep`, the return value is its result. If
+    the function raises, the message is redelivered after a delay, or becomes a dead letter after the last attempt.
+    Raising `Hold` also delays other messages. A function without `async` runs in a thread. Calling the worker object
+    calls the function directly.
     """
 
     def __init__(

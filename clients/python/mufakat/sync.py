@@ -23,7 +23,10 @@ import mufakat
 from ._client.base import TIMEOUT_SECONDS
 from ._locking.owners import closing_in_this_thread
 from ._runtime.threads import Portal
+from ._sync.batches import Batch as Batch
+from ._sync.batches import BatchBlock
 from ._sync.cache import Cache as Cache
+from ._sync.jobs import Job as Job
 from ._sync.locks import Held as Held
 from ._sync.locks import Leadership as Leadership
 from ._sync.locks import Lock as Lock
@@ -36,11 +39,15 @@ from ._values.arguments import several
 from ._working.blocking import run_blocking
 from ._working.run import DRAIN_SECONDS
 from .backoff import Backoff
+from .batches import BATCH_KEEP_SECONDS, Finals
+from .batches import BatchStatus as BatchStatus
+from .batches import Member as Member
 from .caches import Change as Change
 from .caches import Versioned as Versioned
 from .errors import LockLost as LockLost
 from .errors import Unavailable as Unavailable
 from .holds import Hold as Hold
+from .jobs import JobStatus as JobStatus
 from .locks import LockHolder as LockHolder
 from .messages import RETRY
 from .messages import Draft as Draft
@@ -189,6 +196,31 @@ class Client:
         # Consume the iterable in this thread, because a slow generator would block the event loop.
         made = [*several(drafts, "drafts")]
         return self._portal.run(self._client.send_all(made, key=key))
+
+    def batch(
+        self,
+        *,
+        then: Finals = (),
+        on_failure: Finals = (),
+        on_end: Finals = (),
+        name: str | None = None,
+        parent: Batch | str | None = None,
+        keep: float | None = BATCH_KEEP_SECONDS,
+    ) -> BatchBlock:
+        """Returns a context manager that opens a batch, and closes it at the end; see `mufakat.Client.batch`."""
+        above = parent.name if isinstance(parent, Batch) else parent
+        block = self._client.batch(
+            then=then, on_failure=on_failure, on_end=on_end, name=name, parent=above, keep=keep
+        )
+        return BatchBlock(self._portal, block)
+
+    def get_batch(self, name: str) -> Batch:
+        """Returns the existing batch with this name, without a request."""
+        return Batch(self._portal, self._client.get_batch(name))
+
+    def current_batch(self) -> Batch:
+        """Returns the batch of the calling job. Raises `RuntimeError` if it has none."""
+        return Batch(self._portal, self._client.current_batch())
 
     def cache(self, *, prefix: str = "", evictable: bool = False) -> Cache:
         """Returns the cache; see `mufakat.Client.cache`."""

@@ -23,7 +23,7 @@ Ask = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
 #: The field of a new message with the headers of a middleware. They do not count for an idempotency key.
 _ADDED = "trace_headers"
 #: The field with the new messages of each operation. The body of `queue.push` is the message itself.
-_MESSAGES = {"queue.enq_batch": "messages", "queue.ack": "then"}
+_MESSAGES = {"queue.enq_batch": "messages", "queue.ack": "then", "queue.batch.open": "final"}
 _CLOSED = "The client was closed before the cluster responded."
 _NO_MIDDLEWARE = nullcontext()
 

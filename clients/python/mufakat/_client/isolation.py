@@ -76,6 +76,11 @@ def _is_running(message: Work | None) -> bool:
     return message is not None and message.is_entered and not message.has_ended and not message.lost
 
 
+def entered_messages() -> list[Work | None]:
+    """Returns the messages whose block the caller has entered, innermost last. It may have left some of them."""
+    return [each() for _, each in _ENTERED.get()]
+
+
 class _Line:
     """The consumers that wait for the end of a suspect. One timer resumes them in waves."""
 

@@ -72,7 +72,7 @@ GET_OPERATIONS = frozenset({
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
     "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
     "cache.slowlog", "lock.watch", "admin.payload_check", "queue.activity", "queue.exceptions", "queue.groups",
-    "queue.sources",
+    "queue.sources", "queue.job", "queue.batch", "queue.batches",
 })  # fmt: skip
 
 _POLLS_ADVICE = "allow WebSockets, or raise the limit of open files"

@@ -79,7 +79,7 @@ class Consumer(Holder):
         self._has_hinted = False
         #: True while the program is waiting for the next message, which then bypasses the buffer.
         self._is_awaited = False
-        self._loop = asyncio.get_running_loop()
+        self.loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         #: The time of `_timer`, or infinity without one. Used only if the queue's visibility timeout applies.
         self._timer_s = inf
@@ -93,7 +93,7 @@ class Consumer(Holder):
         """Returns the next message. Messages whose payload is not of type `kind` become dead letters."""
         if self._count < self._concurrency or self._has_hinted:
             return await self._next(kind)
-        hint = self._loop.call_later(FORGOTTEN_SECONDS, self._hint)
+        hint = self.loop.call_later(FORGOTTEN_SECONDS, self._hint)
         try:
             return await self._next(kind)
         finally:
@@ -163,10 +163,10 @@ class Consumer(Holder):
 
     async def take(self, kind: Any, count: int, wait: float) -> list[Message[Any]]:
         """Returns up to `count` messages. Messages whose payload is not of type `kind` become dead letters."""
-        until_s = self._loop.time() + wait
+        until_s = self.loop.time() + wait
         while True:
             # Cap the remaining time at `wait`. A rounding error could make it exceed the node's maximum wait.
-            messages = await self._take(count, min(wait, max(until_s - self._loop.time(), 0.0)))
+            messages = await self._take(count, min(wait, max(until_s - self.loop.time(), 0.0)))
             fitting = []
             for message in messages:
                 mismatch = _convert_payload(message, kind)
@@ -256,8 +256,8 @@ class Consumer(Holder):
 
     def on_forgotten(self) -> None:
         """Called when an unsettled message is garbage-collected. It is redelivered after its visibility timeout."""
-        if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self.on_ended)
+        if not self.loop.is_closed():
+            self.loop.call_soon_threadsafe(self.on_ended)
 
     def discard(self, delivery: Mapping[str, str]) -> None:
         """Ends the delivery of a cancelled message. A nack removes such a message."""
@@ -267,8 +267,8 @@ class Consumer(Holder):
 
     def discard_soon(self, delivery: Mapping[str, str]) -> None:
         """Like `discard`, for the garbage collector, which runs in any thread."""
-        if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self.discard, delivery)
+        if not self.loop.is_closed():
+            self.loop.call_soon_threadsafe(self.discard, delivery)
 
     def on_late(self, event: Mapping[str, Any]) -> None:
         self._return(self._receive(event))
@@ -280,7 +280,7 @@ class Consumer(Holder):
         if not self.calls.nodes.is_closed:
             # A connection was lost. Extend the messages now, before the node requeues them. `call_soon` lets
             # messages that have just arrived reach the program first, so that they are extended too.
-            self._loop.call_soon(self._extend_all)
+            self.loop.call_soon(self._extend_all)
             return
         # The client was closed, so the messages can no longer be extended.
         for message in tuple(self.working):
@@ -290,7 +290,7 @@ class Consumer(Holder):
         self._count += 1
         message = Message[Any](self, event["data"], event["data"]["payload"])
         if self.visibility is None:
-            message.renew_at_s = self._loop.time() + message.visibility * EXTENDED_SHARE
+            message.renew_at_s = self.loop.time() + message.visibility * EXTENDED_SHARE
             self.visibility_min = min(self.visibility_min, message.visibility)
         return message
 
@@ -338,15 +338,15 @@ class Consumer(Holder):
     def _extend_later(self, due_s: float) -> None:
         """Starts the timer, or advances it to `due_s`. With an own `visibility`, it has a fixed interval instead."""
         if self.visibility is not None:
-            self._timer = self._timer or self._loop.call_later(self.visibility * EXTENDED_SHARE, self._extend_all)
+            self._timer = self._timer or self.loop.call_later(self.visibility * EXTENDED_SHARE, self._extend_all)
             return
         if self._granted and not self._is_awaited:
             # A message with any timeout may arrive while the program is busy.
             due_s = 0.0
-        due_s = max(due_s, self._loop.time() + min(FOLLOW_SECONDS, self.visibility_min * EXTENDED_SHARE))
+        due_s = max(due_s, self.loop.time() + min(FOLLOW_SECONDS, self.visibility_min * EXTENDED_SHARE))
         if due_s < self._timer_s:
             self._end_timer()
-            self._timer, self._timer_s = self._loop.call_at(due_s, partial(self._extend_all, due_s)), due_s
+            self._timer, self._timer_s = self.loop.call_at(due_s, partial(self._extend_all, due_s)), due_s
 
     def _extend_all(self, due_s: float = inf) -> None:
         """Extends the buffered messages and the messages in progress, if they are due by `due_s`."""
@@ -356,7 +356,7 @@ class Consumer(Holder):
         if not self._is_awaited:
             self._buffer_events()
         kept = [each for each in (*self.working, *self._waiting) if each.is_held]
-        now_s = self._loop.time()
+        now_s = self.loop.time()
         if due := [each for each in kept if each.renew_at_s <= max(due_s, now_s)]:
             for each in due:
                 each.renew_at_s = now_s + each.visibility * EXTENDED_SHARE
@@ -388,8 +388,8 @@ class Consumer(Holder):
         if not self._extending and any(isinstance(each, Unavailable | OutcomeUnknown) for each in errors):
             # The old node may return from an outage, and then requeues the messages long before their timeout.
             self._end_timer()
-            self._timer_s = self._loop.time() + FOLLOW_SECONDS
-            self._timer = self._loop.call_at(self._timer_s, self._extend_all)
+            self._timer_s = self.loop.time() + FOLLOW_SECONDS
+            self._timer = self.loop.call_at(self._timer_s, self._extend_all)
         if errors:
             raise errors[0]
 

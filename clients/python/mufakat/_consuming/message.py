@@ -10,9 +10,11 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Protocol
 
+import msgspec
+
 from .._client.base import ClientBase
 from .._client.hooks import Ask, ask_observed
-from .._client.isolation import Isolation
+from .._client.isolation import Isolation, entered_messages
 from .._connection.calls import Calls
 from .._connection.old_sentences import is_unknown_field
 from .._runtime.awaiting import AwaitCheck, methods_must_be_awaited
@@ -24,6 +26,9 @@ from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 from ..holds import Scope, hold_seconds, scope_of
 from ..outcomes import SUCCEEDED, Kind, Outcome, outcome_of, without_surrogates
 from ..outcomes import reason_of as reason_of
+from .progress import ProgressReports
+from .results import REASON_MAX as REASON_MAX
+from .results import missing_fields, result_fields
 
 #: Leaving a `with` block waits at most this long for the ack or nack. A slower request continues in the background.
 END_SECONDS = 2.0
@@ -31,8 +36,6 @@ END_SECONDS = 2.0
 VISIBILITY_SECONDS = 30.0
 #: The default of `retry`, which leaves the backoff to the queue. Only its identity counts, not its delays.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
-#: Maximum length of a failure reason, in characters.
-REASON_MAX = 1_000
 #: The start of a shortened traceback gets this many characters, even if the exception has a long message.
 _TRACEBACK_START_MIN = 200
 _OMITTED_FRAMES = "\n  ...\n"
@@ -81,6 +84,7 @@ class Receiver(Protocol):
 
     client: ClientBase
     isolation: Isolation
+    loop: asyncio.AbstractEventLoop
     is_subscribed: bool
     visibility: float | None
     retry: Backoff | None
@@ -108,6 +112,9 @@ class Message[Payload]:
         queue: the name of its queue.
         headers: the headers that were sent with the payload.
         group: its message group, or None.
+        keep: the seconds for which the job and its result will be remembered, or None.
+        batch, member: the name of its batch and its key there, or None. A final job has no key.
+        source, failure: in a dead-letter queue, the queue in which the job has failed and the reason, or None.
         is_suspect: True if earlier deliveries ended without a response, so the message may crash its consumers.
         outcome: the `Outcome` of its job, or None until the job ends. Only a middleware sees the outcome's `error`.
     """
@@ -119,6 +126,11 @@ class Message[Payload]:
         self.queue: str = str(told["queue"])
         self.headers: Mapping[str, Any] = told.get("headers", {})
         self.group: str | None = told.get("group")
+        self.keep: float | None = told.get("keep")
+        self.batch: str | None = told.get("batch")
+        self.member: str | None = told.get("member")
+        self.source: str | None = told.get("source")
+        self.failure: str | None = told.get("failure")
         # An age does not depend on the node's clock.
         self._sent_s: float = time.time() - told["age_s"]
         self._is_last_delivery = "last_attempt" in told
@@ -155,6 +167,11 @@ class Message[Payload]:
         self.outcome: Outcome | None = None
         #: True once the program has entered a `with` block that will settle the message.
         self.is_entered: bool = False
+        #: True while that block runs, even if the message is settled or lost.
+        self.is_in_block: bool = False
+        #: The return value of the worker function, if the job has a `keep`.
+        self._returned: Any = None
+        self._reports: ProgressReports | None = None
 
     def __repr__(self) -> str:
         return f"<Message {self.id} of {self.queue!r}, delivery {self.delivery}>"
@@ -180,10 +197,12 @@ class Message[Payload]:
         """The time of the send, in UTC and by this host's clock. The time in transit makes it slightly late."""
         return datetime.fromtimestamp(self._sent_s, UTC)
 
-    async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
+    async def ack(self, *, result: Any = None, then: Iterable[Draft] = ()) -> bool:
         """Acknowledges the message, so that the queue deletes it. Returns False if it is `lost` or was requeued.
 
         Args:
+            result: what `Job.result` returns. It is ignored if the job has no `keep`. If it cannot be encoded or is
+                too large, that is logged, and the job is done without it.
             then: follow-up messages. They are sent atomically with the acknowledgement. If the message was
                 cancelled, they are not sent, and it is `lost`.
 
@@ -195,7 +214,30 @@ class Message[Payload]:
         """
         self.check_awaited()
         drafts = [*map(_body_of, several(then, "then"))]
-        return await self._end("queue.ack", {"then": drafts} if drafts else {})
+        fields = result_fields(self.id, result) if self.keep else {}
+        return await self._end("queue.ack", {**fields, "then": drafts} if drafts else fields)
+
+    def progress(self, value: Any) -> None:
+        """Reports how far the job is, for `Job.status`. It returns at once, and any thread may call it.
+
+        The latest value is sent in the background, at most four times per second. A value that is still unsent at
+        the end of the job is dropped.
+
+        Raises:
+            TypeError: the value has no JSON form.
+            ValueError: its JSON has more than 4 KiB.
+        """
+        self._reports = self._reports or ProgressReports(self._consumer.loop, self._consumer.client.background)
+        self._reports.report(value, self._send_progress)
+
+    async def _send_progress(self, progress: msgspec.Raw) -> None:
+        if self.is_held and not self._has_ended:
+            await self._extend({"visibility": self.visibility, "progress": progress})
+
+    def on_returned(self, value: Any) -> None:
+        """Records the return value of the worker function, for the ack. Any thread may call this method."""
+        if self.keep:
+            self._returned = value
 
     async def nack(self, delay: float | None = None, *, reason: str | None = None, hold: Scope | None = None) -> bool:
         """Reports a failed attempt, and requeues the message for redelivery after `delay` seconds.
@@ -231,7 +273,7 @@ class Message[Payload]:
 
     def on_entered(self) -> None:
         """Called at the start of a `with`, by the task or thread that runs its body."""
-        self.stage = "running"
+        self.stage, self.is_in_block = "running", True
         self._consumer.isolation.enter(self)
 
     async def __aenter__(self) -> Message[Payload]:
@@ -245,7 +287,7 @@ class Message[Payload]:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         assert self._body is not None and self._await_check is not None, "`__aenter__` was called"
-        is_stopped = self._body.end(error)
+        is_stopped, self.is_in_block = self._body.end(error), False
         # A worker has already checked and concluded its job. An error here would end `run`.
         if (dropped := self._await_check.end()) and error is None and self.outcome is None:
             await self._leave(_never_awaited(dropped))
@@ -278,6 +320,8 @@ class Message[Payload]:
             self.outcome, self.has_succeeded = Outcome("failed", reason=settling.obstacle), False
         elif settling is not None and self._has_ended:
             self.outcome = _outcome_of_request(settling)
+            if self._returned is not None and self.outcome is SUCCEEDED and "result" not in settling.fields:
+                logger.warning("%r has called `ack`, so its return value is ignored; pass it as `result`", self)
         else:
             self.outcome, self.has_succeeded = SUCCEEDED, True
         return self.outcome
@@ -288,7 +332,7 @@ class Message[Payload]:
         if outcome.error is not None:
             # The traceback references this object, and a cycle would keep the job's variables alive.
             self.outcome = replace(outcome, error=None)
-        end = self.ack() if outcome is SUCCEEDED else self._carry_out(outcome)
+        end = self.ack(result=self._returned) if outcome is SUCCEEDED else self._carry_out(outcome)
         await self._consumer.client.see_through(end, END_SECONDS)
 
     async def _carry_out(self, outcome: Outcome) -> bool:
@@ -451,7 +495,7 @@ class Message[Payload]:
         is_prevented = self._settling is not None and bool(self._settling.obstacle)
         has_dropped = self._await_check is not None and self._await_check.has_unstarted
         if self.has_succeeded and not is_prevented and not has_dropped:
-            await calls.ask("queue.ack", self._named)
+            await _settle(calls.ask, "queue.ack", {**self._named, **result_fields(self.id, self._returned)})
         else:
             started = {} if self.stage == "buffered" else {"interrupted": True}
             await _settle(calls.ask, "queue.nack", {**self._named, "unseen": True, "delay": delay, **started})
@@ -490,6 +534,12 @@ class Message[Payload]:
             # A handler that closes the client itself must not be cancelled during that call.
             if self._body is not None and not (is_closed and self._body.is_current_task):
                 self._body.stop()
+
+
+def handled_message() -> Message[Any] | None:
+    """Returns the message of the worker function or the `with message` block in which the caller runs."""
+    inside = (each for each in reversed(entered_messages()) if isinstance(each, Message) and each.is_in_block)
+    return next(inside, None)
 
 
 async def ack_many(client: ClientBase, messages: Iterable[Message[Any]]) -> list[bool]:
@@ -558,10 +608,14 @@ async def _refuse_unsent(operation: str, body: Mapping[str, Any]) -> dict[str, A
 
 
 async def _settle(ask: Ask, operation: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """Repeats the request without `hold` or `interrupted` if a node rejects that field."""
+    """Repeats the request without `hold`, `interrupted` or `result` if a node rejects that field."""
     try:
         return await ask(operation, body)
     except Refused as error:
+        if "result" in body and error.reason in ("too_large", "bad_request"):
+            # The follow-up messages may be the cause instead. The second request then fails too.
+            missing = missing_fields(body["msg_id"], f"the request with the result was refused: {error}")
+            return await ask(operation, {**_without(body, "result"), **missing})
         if is_unknown_field("interrupted", error.detail):
             # A node of 0.5.0 does not know the field. With `unseen`, the job uses no attempt there either.
             return await ask(operation, _without(body, "interrupted"))

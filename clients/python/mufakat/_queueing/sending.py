@@ -15,7 +15,7 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 
 def enqueue(client: ClientBase, operation: str, body: Mapping[str, Any], key: str | None) -> Awaitable[Any]:
-    """Calls `queue.push` or `queue.enq_batch`, inside the client's middleware."""
+    """Calls `queue.push`, `queue.enq_batch` or `queue.batch.open`, inside the client's middleware."""
     calls = client.calls
     if not client.middleware:
         return calls.ask(operation, body, key=key)

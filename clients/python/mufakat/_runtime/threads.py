@@ -424,6 +424,8 @@ class Portal:
         try:
             while True:
                 yield self.run(next_item())
+        except StopAsyncIteration:
+            return
         finally:
             # Do not wait: the garbage collector may run this in any thread, including the event loop thread.
             with suppress(Unavailable):

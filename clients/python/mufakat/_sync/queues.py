@@ -18,12 +18,14 @@ from .._working.annotations import ANNOTATION
 from .._working.job_runner import current_job
 from ..backoff import Backoff
 from ..holds import Scope
+from ..jobs import KEEP_SECONDS
 from ..messages import RETRY, Draft
 from ..moves import Move
 from ..queue_admin import DeadLetter, GroupLimits
 from ..queues import Dedup, Worker, WorkerFunction
 from ..schedules import Missed, Schedule, ScheduleDedup
 from .calls import BlockingCalls, finished
+from .jobs import Job
 
 
 class Message[Payload]:
@@ -37,6 +39,11 @@ class Message[Payload]:
         self.queue: str = message.queue
         self.headers: Mapping[str, Any] = message.headers
         self.group: str | None = message.group
+        self.keep: float | None = message.keep
+        self.batch: str | None = message.batch
+        self.member: str | None = message.member
+        self.source: str | None = message.source
+        self.failure: str | None = message.failure
         self._portal = portal
         self._message = message
         self._process = os.getpid()
@@ -64,9 +71,13 @@ class Message[Payload]:
         """The time of the send, in UTC; see `mufakat.Message.sent_at`."""
         return self._message.sent_at
 
-    def ack(self, *, then: Iterable[Draft] = ()) -> bool:
+    def ack(self, *, result: Any = None, then: Iterable[Draft] = ()) -> bool:
         """Acknowledges the message, and sends the messages in `then` atomically; see `mufakat.Message.ack`."""
-        return self._portal.run(self._message.ack(then=then))
+        return self._portal.run(self._message.ack(result=result, then=then))
+
+    def progress(self, value: Any) -> None:
+        """Reports how far the job is, without blocking; see `mufakat.Message.progress`."""
+        self._message.progress(value)
 
     def nack(self, delay: float | None = None, *, reason: str | None = None, hold: Scope | None = None) -> bool:
         """Requeues the message after `delay` seconds, or after the queue's backoff; see `mufakat.Message.nack`."""
@@ -91,6 +102,7 @@ class Message[Payload]:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._message.is_in_block = False
         # A forked child must not settle the message of its parent.
         if not self.has_ended and self._message.is_held and self._process == os.getpid():
             self._portal.run(self._message.end_by(error))
@@ -232,6 +244,7 @@ class Queue[Carried = Any](Receiving[Carried]):
         dedup_id: str | None = None,
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
+        keep: float | None = None,
     ) -> str:
         """Enqueues a message. Returns its id, or the id of the existing message with the same `dedup_id`."""
         draft = self.draft(
@@ -244,6 +257,7 @@ class Queue[Carried = Any](Receiving[Carried]):
             dedup_id=dedup_id,
             dedup=dedup,
             headers=headers,
+            keep=keep,
         )
         client = self._queue.client
         key = key_of(key) or client.unbound_calls.new_key()
@@ -255,6 +269,46 @@ class Queue[Carried = Any](Receiving[Carried]):
 
         return self._queue._sent_id(finished(ask_observed(client.middleware, ask, "queue.push", draft.body)))
 
+    def submit(
+        self,
+        payload: Carried,
+        *,
+        key: str | None = None,
+        delay: float = 0.0,
+        at: datetime | None = None,
+        priority: int = 0,
+        ttl: float | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
+        dedup: Dedup = "until_done",
+        headers: Mapping[str, Any] | None = None,
+        keep: float = KEEP_SECONDS,
+    ) -> Job:
+        """Like `send`, but the job is remembered after its end, by default for an hour. Returns its `Job`."""
+        sent = self.send(
+            payload,
+            key=key,
+            delay=delay,
+            at=at,
+            priority=priority,
+            ttl=ttl,
+            group=group,
+            dedup_id=dedup_id,
+            dedup=dedup,
+            headers=headers,
+            keep=keep,
+        )
+        return Job(self._portal, mufakat.Job(self._queue.client, sent))
+
+    def job(self, id: str) -> Job:
+        """Returns the job with this id, without a request. A job that is in another queue counts as unknown."""
+        return Job(self._portal, self._queue.job(id))
+
+    def find_job(self, dedup_id: str) -> Job | None:
+        """Returns the job that reserves this `dedup_id`, or None."""
+        job = self._portal.run(self._queue.find_job(dedup_id))
+        return None if job is None else Job(self._portal, job)
+
     def send_many(
         self,
         payloads: Iterable[Carried],
@@ -265,12 +319,13 @@ class Queue[Carried = Any](Receiving[Carried]):
         ttl: float | None = None,
         group: str | None = None,
         headers: Mapping[str, Any] | None = None,
+        keep: float | None = None,
     ) -> list[str]:
         """Enqueues several messages in order and returns their ids."""
         # Consume the iterable in this thread, because a slow generator would block the event loop.
         made = [*several_payloads(payloads)]
         sending = self._queue.send_many(
-            made, delay=delay, at=at, priority=priority, ttl=ttl, group=group, headers=headers
+            made, delay=delay, at=at, priority=priority, ttl=ttl, group=group, headers=headers, keep=keep
         )
         return self._portal.run(sending)
 
@@ -286,6 +341,7 @@ class Queue[Carried = Any](Receiving[Carried]):
         dedup_id: str | None = None,
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
+        keep: float | None = None,
     ) -> Draft:
         """Prepares a message for `Client.send_all` or `Message.ack(then=...)`, which send atomically."""
         return self._queue.draft(
@@ -298,6 +354,7 @@ class Queue[Carried = Any](Receiving[Carried]):
             dedup_id=dedup_id,
             dedup=dedup,
             headers=headers,
+            keep=keep,
         )
 
     def cancel(self, *ids: str) -> dict[str, str]:
@@ -342,8 +399,8 @@ class Queue[Carried = Any](Receiving[Carried]):
         as_of: str | None = None,
         progress: Progress | None = None,
     ) -> int:
-        """Removes the messages in `state`, or all that are not in flight, of the queue or of one message `group`.
-        Returns their number."""
+        """Removes the messages in `state`, or the ready, delayed and dead ones, of the queue or of one message
+        `group`. Returns their number."""
         return self._portal.run(self._queue.purge(state, group=group, as_of=as_of, progress=progress))
 
     def delete(self, *, force: bool = False, as_of: str | None = None, progress: Progress | None = None) -> int:

@@ -39,6 +39,8 @@ class Delivered(Protocol):
     @property
     def lost(self) -> bool: ...
 
+    def on_returned(self, value: Any) -> None: ...
+
 
 @dataclass(frozen=True, slots=True)
 class Handler:
@@ -89,6 +91,7 @@ class Handler:
         while iscoroutine(result):
             result = await result
         _check_has_run(result)
+        message.on_returned(result)
 
     async def _call_within(self, limit: TimeLimit, message: Delivered, threads: Threads, calls: Calls) -> Any:
         if iscoroutinefunction(self.function):
@@ -175,5 +178,7 @@ def _call(function: Callable[..., Any], message: Delivered) -> Any:
         raise RuntimeError("The function raised StopIteration.") from error
     _check_has_run(result)
     # Record the success here, because a blocked event loop may not see it before the process ends.
-    message.has_succeeded = not isawaitable(result)
+    if not isawaitable(result):
+        message.on_returned(result)
+        message.has_succeeded = True
     return result
