@@ -10,21 +10,30 @@ SIGTERM first lets the commands finish. This process exits only after its comman
 suspended, the `guard` of each command stops that command. Each message is fetched with a separate request. The
 message is thus not tied to a connection, and is not requeued if the node that delivered it stops. No message is
 fetched in advance, so the commands start at the pace of the queue's delivery limits.
+
+The standard output of a job with a `keep` passes through this process, and becomes its result.
 """
 
 import asyncio
+import errno
 import os
+import selectors
+import shutil
 import signal
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager, closing, suppress
+from functools import partial
 from math import inf
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import click
 
 from mufakat import Hold, Message, Overloaded, Queue, Queues, Refused, Unavailable
 from mufakat._client.base import ClientBase
+from mufakat._consuming.results import Missing
+from mufakat._runtime.threads import Threads
 from mufakat._working.jobs import Jobs
 from mufakat.messages import END_SECONDS, EXTENDED_SHARE, RETRY, Source
 
@@ -44,6 +53,10 @@ TAKE_SECONDS_MIN = 1.0
 HOLD_CODE = 75
 #: The environment variables of a scheduled message: the header of each, and the most bytes that a node puts there.
 SCHEDULE_VARIABLES = {"MUFAKAT_SCHEDULE": ("mufakat.schedule", 4_096), "MUFAKAT_DUE": ("mufakat.due", 64)}
+#: Maximum size of an output that becomes a result. It is also the largest capacity of a pipe on Linux.
+OUTPUT_BYTES_MAX = 1 << 20
+#: Replaces itself with the command, whose standard output goes to the named pipe in the variable.
+REDIRECT = ("/bin/sh", "-c", 'exec >"$_MUFAKAT_OUTPUT"; unset _MUFAKAT_OUTPUT; exec "$@"', "mufakat")
 
 
 class Worker:
@@ -74,6 +87,8 @@ class Worker:
         self._is_raw = is_raw
         self._words = words
         self._guards = GuardPool(words, KILL_SECONDS)
+        self._redirecting_guards = GuardPool((*REDIRECT, *words), KILL_SECONDS)
+        self._copiers = Threads(concurrency, "output")
         self._concurrency = concurrency
         self._idle_s = idle_s
         self._drain_s = drain_s
@@ -101,7 +116,7 @@ class Worker:
         self._end_by_signals()
         work = Queues(client, self._source, None, RETRY)
         try:
-            async with client, aclosing(self._guards):
+            async with client, aclosing(self._guards), aclosing(self._redirecting_guards):
                 await self._prepare(client)
                 async with asyncio.TaskGroup() as group:
                     self._jobs = Jobs(group)
@@ -115,6 +130,8 @@ class Worker:
         except asyncio.CancelledError:
             if self._ended_by is None:
                 raise
+        finally:
+            self._copiers.close()
         return 0 if self._ended_by is None else 128 + self._ended_by
 
     async def _prepare(self, client: ClientBase) -> None:
@@ -228,7 +245,16 @@ class Worker:
             return message.visibility * (1 - EXTENDED_SHARE)
 
         stdin = as_raw(message.payload) if self._is_raw else f"{as_text(as_json(message.payload))}\n".encode()
-        ended = await Guarded().run_in(self._guards, time_left_s, _variables(message), stdin)
+        if message.keep is None:
+            ended = await Guarded().run_in(self._guards, time_left_s, _variables(message), stdin)
+        elif shutil.which(self._words[0]) is None:
+            # The shell would report this as an ordinary failure.
+            ended = Exit(0, 0, errno.EACCES if shutil.which(self._words[0], os.F_OK) else errno.ENOENT, False)
+        else:
+            async with _captured(self._copiers) as (pipe, output):
+                variables = {**_variables(message), "_MUFAKAT_OUTPUT": pipe}
+                ended = await Guarded().run_in(self._redirecting_guards, time_left_s, variables, stdin)
+            message.on_returned(_result_of(output, is_raw=self._is_raw))
         if ended.errno:
             # Stop the worker. Otherwise every message of the queue would fail and become a dead letter.
             raise OSError(ended.errno, os.strerror(ended.errno), self._words[0])
@@ -240,6 +266,53 @@ class Worker:
             raise held_back(self._stopped)
         if self._failed:
             raise CommandFailed(f"Messages that failed and did not succeed on a retry here: {len(self._failed)}.")
+
+
+@asynccontextmanager
+async def _captured(threads: Threads) -> AsyncIterator[tuple[str, bytearray]]:
+    """Yields the path of a named pipe, and the start of what it has received. All of it goes to standard output."""
+    output = bytearray()
+    with TemporaryDirectory(prefix="mufakat-") as folder:
+        os.mkfifo(path := os.path.join(folder, "output"))
+        # This process is a writer too, so the pipe has no end of file before the command opens it.
+        pipe = os.open(path, os.O_RDWR | os.O_NONBLOCK)
+        ended, running = os.pipe()
+        # A slow reader of the standard output must not block the event loop, which extends the messages.
+        copying = threads.call(partial(_copy, pipe, ended, output))
+        try:
+            with closing(os.fdopen(running, "wb")):
+                yield path, output
+        except BaseException:
+            await copying.wait(END_SECONDS)
+            raise
+        await copying.wait()
+        copying.result()
+
+
+def _copy(pipe: int, ended: int, output: bytearray) -> None:
+    """Copies until `ended` is readable, and closes both. It does not wait for processes that outlive the command."""
+    with os.fdopen(pipe, "rb", 0) as source, os.fdopen(ended, "rb", 0), selectors.DefaultSelector() as selector:
+        selector.register(pipe, selectors.EVENT_READ)
+        selector.register(ended, selectors.EVENT_READ)
+        is_last = False
+        while not is_last:
+            is_last = any(key.fd == ended for key, _ in selector.select())
+            data = source.read(OUTPUT_BYTES_MAX) or b""
+            output += data[: OUTPUT_BYTES_MAX + 1 - len(output)]
+            # A closed standard output does not fail the job, because its result is still stored.
+            with suppress(OSError):
+                while data:
+                    data = data[os.write(1, data) :]
+
+
+def _result_of(output: bytearray, *, is_raw: bool) -> str | bytes | Missing:
+    """Reverses the form of the input: a line of text loses its newline, and `--raw` keeps the bytes."""
+    if len(output) > OUTPUT_BYTES_MAX:
+        return Missing(f"the output of the command has more than {OUTPUT_BYTES_MAX} bytes")
+    if not is_raw:
+        with suppress(UnicodeDecodeError):
+            return output.decode().removesuffix("\n")
+    return bytes(output)
 
 
 async def _nack(message: Message[Any], reason: str, hold: Hold | None) -> None:
