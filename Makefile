@@ -143,7 +143,8 @@ lint: $(DEV)  ## check the style and the types
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check --quiet .
 	$(BIN)/mypy mufakat_server docker/monitoring release clients/python/mufakat clients/python/mufakat_cli \
-		clients/python/examples/jobs clients/python/examples/webhooks bench docs/python_api.py
+		clients/python/examples/documents clients/python/examples/jobs clients/python/examples/webhooks \
+		bench docs/python_api.py
 
 dev: $(DEV)  ## run one node on port 8001, and reload when a file changes
 	@MUFAKAT_NODE_ID=node1 MUFAKAT_GROUPS=lock,queue,cache MUFAKAT_CLUSTER=node1=127.0.0.1:8001 \

@@ -12,6 +12,7 @@ import subprocess
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +27,8 @@ COMMAND_SECONDS_MAX = 100.0
 #: briefly contacts its peers before it serves local hits again.
 VARIES = {
     "age_s", "ago_s", "expires_in_s", "lease", "fill", "lease_expires_in_s", "msg_id", "next_due", "node", "receipt",
-    "source", "token", "highest_token", "version",
+    "source", "token", "highest_token", "version", "started_ago_s", "ended_ago_s", "forgotten_in_s", "idle_s",
+    "msg_ids",
 }  # fmt: skip
 
 #: Wraps curl to retry after a leader failure, with one idempotency key for all attempts, as the manual advises.
@@ -68,7 +70,7 @@ def is_like(shown: Any, told: Any, field: str = "") -> bool:
         names = told.keys() - ({"replayed"} - shown.keys())
         return shown.keys() == names and all(is_like(shown[name], told[name], name) for name in names)
     if isinstance(shown, list) and isinstance(told, list):
-        return len(shown) == len(told) and all(map(is_like, shown, told, strict=False))
+        return len(shown) == len(told) and all(map(partial(is_like, field=field), shown, told, strict=False))
     if field in VARIES and None not in (shown, told):
         return isinstance(shown, str) == isinstance(told, str)
     return bool(shown == told)

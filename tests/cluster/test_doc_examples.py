@@ -55,7 +55,14 @@ def test_storage_page_recovers_a_lock_from_the_last_disk(tmp_path):
 # The last page stops the cluster.
 @pytest.mark.parametrize(
     "page",
-    ["guides/locks.md", "guides/queues.md", "guides/many-customers.md", "guides/cache.md", "start/quickstart.md"],
+    [
+        "guides/locks.md",
+        "guides/queues.md",
+        "guides/jobs.md",
+        "guides/many-customers.md",
+        "guides/cache.md",
+        "start/quickstart.md",
+    ],
 )
 def test_page_examples_produce_the_documented_output(page, reader):
     reader.read(page)
