@@ -25,7 +25,6 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, closing, suppress
 from functools import partial
 from math import inf
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import click
@@ -271,6 +270,9 @@ class Worker:
 @asynccontextmanager
 async def _captured(threads: Threads) -> AsyncIterator[tuple[str, bytearray]]:
     """Yields the path of a named pipe, and the start of what it has received. All of it goes to standard output."""
+    # Imported late, because a job without `keep` does not need it.
+    from tempfile import TemporaryDirectory
+
     output = bytearray()
     with TemporaryDirectory(prefix="mufakat-") as folder:
         os.mkfifo(path := os.path.join(folder, "output"))
