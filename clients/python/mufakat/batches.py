@@ -331,7 +331,7 @@ class BatchBlock:
             answer = await enqueue(self._client, "queue.batch.open", body, None)
         else:
             answer = await self._client.calls.ask("queue.batch.open", body)
-        if answer["state"] in ("cancelling", "cancelled"):
+        if answer.get("state") in ("cancelling", "cancelled"):
             # Its known members would be accepted, so the block could seem to succeed.
             raise Refused(f"The batch {batch.name!r} exists, and was cancelled.", reason="batch_cancelled")
         batch.is_new, batch._block = not answer.get("duplicate"), (Outbox(self._client), MemberKeys())
