@@ -29,7 +29,7 @@ from ..replicated.model.limits import DELIVERY_BYTES_MAX, FINALS_MAX, LIST_MAX
 from ..replicated.storage.batches import Batch
 from ..replicated.storage.store import QueueStore
 from . import bodies
-from .jobs import load_results
+from .jobs import WAITS, load_results
 from .operations import ADDS_MEMBERS, bounds_of
 
 queue = Operations(GROUP)
@@ -220,7 +220,7 @@ def _changed(call: Call[QueueMachine], name: str, result: BatchResult) -> BatchC
     return BatchChanged(state=state, replayed=result.get("replayed", UNSET))
 
 
-@queue.answers("queue.batch", get("/queue/batch"), names=fields("name"), refuses=READ, example={"name": "report-7"})
+@queue.answers("queue.batch", get("/queue/batch"), names=fields("name"), refuses=WAITS, example={"name": "report-7"})
 async def batch(call: Call[QueueMachine], body: BatchQuery) -> BatchStatus | NoBatch:
     """Show the state and counts of a batch and a page of its members, or wait for its end.
 
@@ -232,12 +232,14 @@ async def batch(call: Call[QueueMachine], body: BatchQuery) -> BatchStatus | NoB
         raise bad_request("The parameter `after` must be the `next` value of a page.")
     store = (await call.linearizable()).store
     if body.wait and (awaited := store.batches.named(body.name)) is not None:
+        batch_id = awaited.id
+        del store, awaited
 
         def has_ended(store: QueueStore) -> bool:
-            current = store.batches.get(awaited.id)
+            current = store.batches.get(batch_id)
             return current is None or bool(current.verdict)
 
-        store = await local_queues(call.context).ends.wait(call, -awaited.id, has_ended, body.wait)
+        store = await local_queues(call.context).ends.wait(call, -batch_id, has_ended, body.wait)
     while (found := store.batches.named(body.name)) is not None:
         status, size = _page_of(call, store, found, body, after)
         if call.try_hold(size):

@@ -25,6 +25,9 @@ from ..replicated.storage.records import RESULT_KEY
 from ..replicated.storage.store import QueueStore
 from .bodies import MsgId, Wait, message_id_of
 
+#: The errors of a read that can wait.
+WAITS = (*READ, "quota")
+
 queue = Operations(GROUP)
 
 
@@ -55,7 +58,7 @@ class NoJob(NotDone, kw_only=True):
     reason: Literal["not_found"] = "not_found"
 
 
-@queue.answers("queue.job", get("/queue/job"), names=fields("queue"), refuses=READ, example={"msg_id": "17"})
+@queue.answers("queue.job", get("/queue/job"), names=fields("queue"), refuses=WAITS, example={"msg_id": "17"})
 async def job(call: Call[QueueMachine], body: JobQuery) -> JobStatus | NoJob:
     """Show the state, progress and result of a job, or wait for its end.
 
@@ -73,6 +76,7 @@ async def job(call: Call[QueueMachine], body: JobQuery) -> JobStatus | NoJob:
         return message is None or jobs.has_ended(message)
 
     if body.wait:
+        del store
         store = await local_queues(call.context).ends.wait(call, message_id, has_ended, body.wait)
     while not call.try_hold(size := len(jobs.result_of(store, message_id)) + ENVELOPE_BYTES):
         _find(call, store, message_id)

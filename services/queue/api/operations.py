@@ -254,14 +254,14 @@ async def ack(
     """
     if body.then is not None:
         asked = bodies.ack_then_of(body, bounds_of(call))
-        command = bodies.with_trace_headers(fit_results(call, asked), body.then)
+        command = bodies.with_trace_headers(await fit_results(call, asked), body.then)
         sent = await send(call, command, [each.not_before for each in body.then], asked)
         update_unacked(call, asked)
         if sent.get("reason") == "message_cancelled":
             return to_answer(sent, Acknowledged, NotContinued)
         return to_answer(sent, Acknowledged, NotCurrent)
     done = bodies.ack_of(body, call.context.settings.value_bytes_max)
-    result = await (_tracked(call, fit_results(call, done), done) if done.returned else _tracked(call, done))
+    result = await (_tracked(call, await fit_results(call, done), done) if done.returned else _tracked(call, done))
     if body.messages is not None:
         return to_answer(result, AcknowledgedMany, NotAllCurrent)
     return to_answer(result, Acknowledged, NotCurrent)
@@ -282,7 +282,7 @@ async def ack_batch(
     The batch is one log entry, but each message succeeds or fails separately.
     """
     asked = bodies.ack_batch_of(body.messages, call.context.settings.value_bytes_max)
-    return to_answer(await _tracked(call, fit_results(call, asked), asked), AcknowledgedMany, NotAllCurrent)
+    return to_answer(await _tracked(call, await fit_results(call, asked), asked), AcknowledgedMany, NotAllCurrent)
 
 
 @queue.answers("queue.nack", post("/queue/nack"), names=_DELIVERY, refuses=WRITE, example=_ONE)
@@ -314,7 +314,7 @@ async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended 
     The request fails if the message was cancelled.
     """
     command = bodies.extend_of(body)
-    result = await _tracked(call, fit_progress(call, command), command)
+    result = await _tracked(call, await fit_progress(call, command), command)
     if body.consumed:
         attach_delivery(call, command)
     return to_answer(result, Extended, NotExtended)

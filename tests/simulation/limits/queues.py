@@ -96,6 +96,11 @@ async def _report_long_progress(client: Client, protocol: str) -> None:
     await client.ask(protocol, "queue.extend", msg_id=told["msg_id"], receipt=told["receipt"], progress=progress)
 
 
+async def _wait_for_job(client: Client, protocol: str) -> None:
+    told = await client.ask(protocol, "queue.push", queue="awaited", payload=1)
+    await client.begin(client.ask(protocol, "queue.job", msg_id=told["msg_id"], wait=60))
+
+
 async def _wait_for_message(client: Client, protocol: str) -> None:
     await client.ask(HTTP, "queue.config", queue="empty", visibility=30)
     await receive(client, protocol, "empty", **{"WaitTimeSeconds": 20} if protocol == SQS else {"wait": 60})
@@ -161,6 +166,7 @@ ROWS = [
     Pressure("queue", "depth of batches", _nest_batches, API, "^400.*depth"),
     Pressure("queue", "final messages", _open_with_many_finals, API, "^400.*final"),
     Pressure("queue", "progress", _report_long_progress, API, "^413.*progress"),
+    fixed("queue", "waits for jobs", "queue.local.waiting.WAITING_MAX", 3, _wait_for_job),
     fixed("queue", "schedules_max", "queue.replicated.schedules.state.SCHEDULES_MAX", 8, schedule),
     fixed(
         "queue",

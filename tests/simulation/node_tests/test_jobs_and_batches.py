@@ -140,7 +140,6 @@ def test_waits_continue_after_a_snapshot(world):
     assert answers(world, tasks, PROMPT_S) == ["done", "succeeded"]
 
 
-@pytest.mark.xfail(strict=True, reason="the operations keep the store in a variable while they wait")
 def test_waits_do_not_keep_the_old_state_during_the_install_of_a_snapshot(world):
     delivery, follower = running_member(world), leader_first(world, "queue")[1]
     tasks = start_waits(world, follower, delivery)
@@ -306,7 +305,6 @@ def test_rolling_upgrade_serves_old_jobs_and_then_offers_batches(upgrading):
     assert len(state_hashes(world)) == 1
 
 
-@pytest.mark.xfail(strict=True, reason="the node trusts its outdated log version, and drops the result")
 def test_node_that_has_missed_the_new_version_loses_no_result(upgrading):
     world, allow_raise = upgrading
     leader, follower, _ = leader_first(world, "queue")
