@@ -25,6 +25,7 @@ SECTIONS: Mapping[str, Callable[[Section], None]] = {
     "load": load.measure, "redis": redis.measure, "failover": failover.measure, "memory": memory.measure,
     "dataset": dataset.measure, "library": python.measure_library, "jobs": python.measure_jobs,
     "workers": python.measure_workers,
+    "batches": python.measure_batches,
 }  # fmt: skip
 #: Only checks that everything runs.
 QUICK = Effort(

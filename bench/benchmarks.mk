@@ -15,7 +15,7 @@ bench-peers: $(DEV)  ## compare with others (needs Go): ONLY=etcd|NATS|Redis|Rab
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(ROWS),--rows "$(ROWS)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
 
-bench-python: $(BENCH)  ## compare with Python peers: ONLY=library|jobs|workers SYSTEM=name RUNS=n SECONDS=n QUEUES=n BASE=commit
+bench-python: $(BENCH)  ## compare with Python peers: ONLY=library|jobs|workers|batches SYSTEM=name RUNS=n SECONDS=n QUEUES=n BASE=commit
 	@$(BIN)/python -m bench.python $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(QUEUES),--queues $(QUEUES)) $(if $(BASE),--base "$(BASE)") \
 		$(if $(SYSTEM),--system "$(SYSTEM)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")

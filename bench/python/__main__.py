@@ -3,7 +3,7 @@
     python -m bench.python [--only jobs] [--system celery] [--checkout PATH] [--rounds 5]      (`make bench-python`)
     python -m bench.python --base COMMIT [--system celery]      (paired runs of jobs, with one queue)
 
-`make bench` with `ONLY=library`, `jobs` or `workers` also stores the results for the docs.
+`make bench` with `ONLY=library`, `jobs`, `workers` or `batches` also stores the results for the docs.
 """
 
 import argparse
@@ -15,18 +15,20 @@ from bench.program import parse_comparison, run_program
 from bench.report.tables import BLOCKS
 from bench.results import Effort, new_section
 from bench.sections.python import (
+    BATCH_SYSTEMS,
     CLIENTS,
     JOB_SYSTEMS,
     OUR_SYSTEMS,
     WIDTHS,
     WORKER_SYSTEMS,
     compare_jobs,
+    measure_batches,
     measure_jobs,
     measure_library,
     measure_workers,
 )
 
-TABLES = {"library": CLIENTS, "jobs": JOB_SYSTEMS, "workers": WORKER_SYSTEMS}
+TABLES = {"library": CLIENTS, "jobs": JOB_SYSTEMS, "workers": WORKER_SYSTEMS, "batches": BATCH_SYSTEMS}
 
 
 def main() -> int:
@@ -56,6 +58,7 @@ def main() -> int:
         "library": measure_library,
         "jobs": partial(measure_jobs, widths=options.queues),
         "workers": measure_workers,
+        "batches": measure_batches,
     }
     for name, systems in TABLES.items():
         chosen = [system for system in systems if options.system in (None, system)]

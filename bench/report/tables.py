@@ -51,7 +51,7 @@ _SUBJECTS = {
     "peers": "short runs and fixed rates against etcd and NATS", "sustained": "long runs", "scaling": "scaling",
     "load": "plain HTTP; Redis and RabbitMQ; CPU time", "redis": "Redis commands", "failover": "leader failures",
     "dataset": "memory and disk; restarts", "memory": "memory per item", "library": "Python cache calls",
-    "jobs": "Python jobs", "workers": "workers against Dramatiq and SAQ",
+    "jobs": "Python jobs", "workers": "workers against Dramatiq and SAQ", "batches": "batches against Celery",
 }  # fmt: skip
 
 
@@ -192,6 +192,19 @@ def _jobs(results: Results) -> str:
     return _samples("system", results["jobs"].samples)
 
 
+def _batches(results: Results) -> str:
+    if "batches" not in results:
+        return "`make bench ONLY=batches` measures this table."
+    samples, columns = results["batches"].samples, (python.BATCH_MS, python.SUBMIT_MS)
+    rows = [[worker, *(with_range(row[each]) for each in columns)] for worker, row in samples.items()]
+    ours = [row for worker, row in samples.items() if worker.startswith(python.OUR_WORKER)]
+    theirs = [row for worker, row in samples.items() if not worker.startswith(python.OUR_WORKER)]
+    if ours and theirs:
+        best = [[min(median(row[each]) for row in side) for side in (theirs, ours)] for each in columns]
+        rows.append(["Celery's best time / our best time", *(f"{celery / own:.2f}" for celery, own in best)])
+    return table(["worker", *columns], rows)
+
+
 def _workers(results: Results) -> str:
     if "workers" not in results:
         return "`make bench ONLY=workers` measures this table."
@@ -303,4 +316,5 @@ BLOCKS: Mapping[str, Callable[[Results], str]] = {
     "other latency": _other_latency, "redis": _redis, "failover": _failover, "dataset": _dataset,
     "recovery": _recovery, "items": _items, "cpu": _cpu, "library": _library, "jobs": _jobs,
     "workers": _workers,
+    "batches": _batches,
 }  # fmt: skip

@@ -17,7 +17,7 @@ from redis.utils import HIREDIS_AVAILABLE
 
 from bench.checkout import HERE
 from bench.formats import number, spread, table, with_range
-from bench.python import worker_client
+from bench.python import batch_client, worker_client
 from bench.python.job_client import Queues
 from bench.python.records import STALL_SECONDS_MAX, read_starts, wait_handled
 from bench.python.worker_client import DRAMATIQ, SAQ, Setup
@@ -46,6 +46,12 @@ WORKER_BACKLOGS = {8: 2_000, 64: 6_000}
 DRAMATIQ_PREFETCH = 1_000
 WORKER_SYSTEMS = worker_client.SYSTEMS
 OUR_WORKER = "our worker"
+BATCH_SYSTEMS = (WORKERS, CELERY)
+MEMBERS = 1_000
+BATCH_MS, SUBMIT_MS = f"{MEMBERS:,} members and a final job, ms", "a job and its result, ms"
+#: `solo` runs the jobs in the worker's own process, which is Celery's fastest way for empty jobs.
+CELERY_SETUPS = (batch_client.Setup(8, "prefork"), batch_client.Setup(1, "solo"))
+OUR_SETUPS = (batch_client.Setup(8), batch_client.Setup(64))
 PER_SECOND, CPU_US = "per second", "CPU µs per job"
 
 
@@ -122,6 +128,25 @@ def _worker_setups() -> Iterator[Setup]:
     for concurrency in WORKER_BACKLOGS:
         yield Setup(WORKERS, True, concurrency)
         yield Setup(SAQ, True, concurrency)
+
+
+def measure_batches(section: Section, systems: Sequence[str] = BATCH_SYSTEMS, checkout: Path = HERE) -> None:
+    """Adds a row for each worker, with the times until a batch and a single job have returned their results."""
+    setups = [*(OUR_SETUPS if WORKERS in systems else ()), *(CELERY_SETUPS if CELERY in systems else ())]
+    counts = MEMBERS, max(1, round(section.effort.seconds)), max(1, round(PACED_JOBS * section.effort.seconds))
+    with ExitStack() as stack:
+        redis = stack.enter_context(Redis(replicated=False).running(1)) if CELERY in systems else ()
+        ours = stack.enter_context(Mufakat(checkout).running(NODES)) if WORKERS in systems else ()
+        log = Path(stack.enter_context(TemporaryDirectory(prefix="mufakat-batches-"))) / "worker.log"
+        for run, setup in enumerate(_alternating(setups, section.effort.rounds)):
+            host, port = redis[0] if setup.pool else leader_first(ours, SEND)[0]
+            url = f"{'redis' if setup.pool else 'http'}://{host}:{port}"
+            command = _command("batch_client", json.dumps(setup), url, f"run{run}")
+            with running([*command, "work"], log, _environ(checkout)):
+                batch_ms, submit_ms = _output([*command, "ask", *map(str, counts)], checkout)
+            name = f"Celery {version('celery')}, `{setup.pool}`" if setup.pool else OUR_WORKER
+            section.add(f"{name}, {setup.concurrency} at a time", BATCH_MS, batch_ms)
+            section.add(f"{name}, {setup.concurrency} at a time", SUBMIT_MS, submit_ms)
 
 
 def compare_jobs(effort: Effort, systems: Sequence[str], base: Path, checkout: Path = HERE) -> str:

@@ -30,8 +30,8 @@ def body_of(operation: str, name: str) -> dict[str, Any]:
 def test_each_operation_with_a_wait_is_tested():
     waiting = {each.name for each in OPERATIONS if "wait" in getattr(each.body, "__struct_fields__", ())}
 
-    # `cache.renew` stores no response for an idempotency key.
-    assert waiting - {"cache.renew"} == set(NAMED_BY) >= WAIT_MAY_CHANGE
+    # These three store no response for an idempotency key.
+    assert waiting - {"cache.renew", "queue.job", "queue.batch"} == set(NAMED_BY) >= WAIT_MAY_CHANGE
 
 
 @pytest.mark.parametrize("operation", NAMED_BY)

@@ -10,10 +10,10 @@ To add a case, write a function without arguments that builds the state with `Gr
 add it to `CASES` in the module of the service. Follow-up entries that finish deferred work are also measured.
 """
 
-from bench.costs.entries import caches, locks, queues, schedules
+from bench.costs.entries import caches, jobs, locks, queues, schedules
 from bench.costs.entries.case import Case
 
-CASES: tuple[Case, ...] = (*locks.CASES, *queues.CASES, *schedules.CASES, *caches.CASES)
+CASES: tuple[Case, ...] = (*locks.CASES, *queues.CASES, *jobs.CASES, *schedules.CASES, *caches.CASES)
 
 #: Instruction limit for one entry, about 25 ms. An entry that fails to defer its excess work is far above the
 #: limit.

@@ -1,6 +1,5 @@
 """API operations for batches. A send with `batch` and `member` adds a member."""
 
-from itertools import islice
 from typing import Annotated, ClassVar, Literal
 
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
@@ -8,6 +7,7 @@ from msgspec.structs import asdict, replace
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, NewName, check_name
+from mufakat_server.common.yielding import in_slices
 from mufakat_server.services.base.api.answers import Answer, NotDone, NotKept, check, error_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
@@ -279,9 +279,11 @@ def _page_of(
 async def pending_batches(call: Call[QueueMachine], body: PendingBatchesQuery) -> PendingBatches:
     """List the batches that have not ended, or whose redriven final message waits."""
     store = (await call.linearizable()).store
-    table, now_ms = store.batches, call.node().cluster_time_ms()
-    rows = [
-        PendingBatch(**asdict(batches.summary_of(table, each, now_ms)), deferred=is_deferred(store, each))
-        for each in islice(batches.pending(table, call.prefixes), body.limit)
-    ]
+    table, rows = store.batches, list[PendingBatch]()
+    async for batch_id in in_slices([*table.pending]):
+        if len(rows) == body.limit:
+            break
+        if batch_id in table.pending and (found := table[batch_id]).name.startswith(call.prefixes):
+            summary = batches.summary_of(table, found, call.node().cluster_time_ms())
+            rows.append(PendingBatch(**asdict(summary), deferred=is_deferred(store, found)))
     return PendingBatches(batches=rows)

@@ -100,7 +100,8 @@ class QueueMachine:
             context.spend(expiry_budget - self.store.expiry_budget)
         dispatcher = self.store.dispatcher
         if self.store.batches.unjudged or self.store.batches.cancelling:
-            advancing.advance(self.store, context, BATCH_STEPS_MAX)
+            is_large = isinstance(command, commands.AckBatch) and len(command.messages) > BATCH_STEPS_MAX
+            advancing.advance(self.store, context, context.steps + 1 if is_large else BATCH_STEPS_MAX)
         if dispatcher.changed_groups or dispatcher.reopened or dispatcher.announced:
             dispatcher.finish(context)
         if self.store.changed_queues:

@@ -178,7 +178,7 @@ class Replicas:
             states = "ready", "delayed", "in_flight", "dead", "waiting", "record"
             assert counts == [len(model.there(name, each)) for each in states], name
         pending = {each.name for each in model.batches.values() if not each.verdict or each.waiting}
-        assert {each.name for each in batches.pending(store.batches, ("",))} == pending
+        assert {store.batches[each].name for each in store.batches.pending} == pending
         assert model.ended <= {body for topic, body in self._leader.events if topic == ENDED_TOPIC}
         model.ended.clear()
 

@@ -23,7 +23,7 @@ def costs(size: int) -> dict[str, int]:
 
     def read() -> None:
         batch = store.batches.named("pages")
-        assert batches.summary_of(store.batches, batch, driver.time_ms).counts == batches.Counts(size + 1, size, 1, 0)
+        assert batches.summary_of(store.batches, batch, driver.time_ms).counts == batches.BatchCounts(size + 1, size, 1, 0)
         batches.finals_of(store, batch)
 
     return {

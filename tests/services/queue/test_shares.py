@@ -192,3 +192,16 @@ async def test_error_names_the_limit_and_the_largest_queue(served):
         False,
     )
     assert "its share of `disk_bytes_max` is 8000 bytes" in answer["detail"]
+
+
+@pytest.mark.parametrize("limit", ["disk_bytes_max", "memory_bytes_max"])
+def test_records_of_a_full_queue_stay_within_its_share(queue, limit):
+    queue.machine.limits.set(((limit, 1 << 20),))
+    queue(Configure("q", keep_ms=60_000))
+    accepted, _ = fill(queue, "q", b"1")
+
+    for _ in range(accepted):
+        queue(Ack(take(queue)))
+
+    assert 0.88 < queue.machine.used()[limit] / (1 << 20) < 0.9
+    assert "`keep`" in queue(Enqueue("q", b"1"))["detail"]

@@ -145,8 +145,8 @@ def test_number_of_series_is_bounded() -> None:
                 counts.rejected(name.decode().lower(), refused(reason, "why"), 0)
         most = series(here.metrics)
 
-    assert usual < 2_000 and most < 55_000
-    assert numbers_about("reference/metrics.md", "series") >= {2_000, 55_000}
+    assert usual < 2_000 and most < 60_000
+    assert numbers_about("reference/metrics.md", "series") >= {2_000, 60_000}
 
 
 @pytest.mark.long

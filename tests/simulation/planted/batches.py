@@ -13,9 +13,9 @@ BUGS = (
     ),
     Bug(
         "final_message_ignores_unfinished_members",
-        "services.queue.replicated.storage.batches:Batch.needs_verdict",
-        "if self.unfinished:",
-        "if self.unfinished > 1:",
+        "services.queue.replicated.storage.batches:BatchTable.needs_verdict",
+        "if batch.unfinished:",
+        "if batch.unfinished > 1:",
         group="queue",
         symptom="a final job runs while the last member of its batch is unfinished",
         also=(

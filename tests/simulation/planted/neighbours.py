@@ -40,7 +40,7 @@ BUGS = (
     Bug(
         "reasons_are_never_shortened",
         f"{_QUEUE}.admission.shares:fit_text",
-        "if growth <= 0 or _has_space(store, queue, growth):",
+        "if growth <= 0 or growth <= min(_growth_in_shares(store, queue)):",
         "if True:",
         group="queue",
         symptom="the reasons of one queue's failures stop the sends of all queues",

@@ -11,7 +11,7 @@ and nearly empty queues may use a small reserve above it. The node adds the name
 
 from collections.abc import Callable, Collection, Mapping
 from itertools import chain
-from math import inf
+from math import ceil, inf
 
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import (
@@ -29,6 +29,7 @@ from ..indexes.queue import Queue
 from ..model.limits import (
     EXCEPTION_BYTES_MAX,
     GROWTH_BYTES,
+    JOB_OVERHEAD_BYTES,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
     LABEL_OVERHEAD_BYTES,
@@ -53,6 +54,8 @@ Refusal = ErrorResult | SpaceError
 #: The start of the error text if the messages of all queues are too large. That result has no code for its limit, and
 #: its log version has frozen it. So the text serves as the code, and must not change.
 TOTAL_EXCEEDED = "the messages of all queues would exceed the limit of"
+#: `SHARE_MULTIPLE + 1`, times the most by which the reserve for records (`shares`) can multiply the usage.
+_KEPT_WEIGHT = (SHARE_MULTIPLE + 1) * ceil(1 + JOB_OVERHEAD_BYTES / MESSAGE_OVERHEAD_BYTES)
 
 
 class Capacity:
@@ -190,10 +193,10 @@ class Capacity:
             fits = store.bytes + growth <= min(lowest, limit[MEMORY_LIMIT])
             return None if fits else self._total_error("bytes_max")
         # Usually so much is free that no queue can have reached its share.
-        is_roomy = (store.bytes + growth) * (SHARE_MULTIPLE + 1) <= lowest * SHARE_MULTIPLE
+        weight = _KEPT_WEIGHT if store.tracked else SHARE_MULTIPLE + 1
         if (
-            is_roomy
-            and memory * (SHARE_MULTIPLE + 1) <= limit[MEMORY_LIMIT] * SHARE_MULTIPLE
+            (store.bytes + growth) * weight <= lowest * SHARE_MULTIPLE
+            and memory * weight <= limit[MEMORY_LIMIT] * SHARE_MULTIPLE
             and not self._limits.room
         ):
             return None

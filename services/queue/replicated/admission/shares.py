@@ -5,7 +5,8 @@ divide their buffers with this *dynamic threshold*. It needs no setting, a lone 
 further queue gets most of the rest. The space is each limit for all messages, and the *room* while a resource is
 scarce.
 
-A queue holds its messages and its dead letters, also those in its `dead_letter_queue`.
+A queue holds its messages and its dead letters, also those in its `dead_letter_queue`. With a `keep`, it also holds
+the bytes by which its messages will grow when they become records, because nothing can refuse that.
 """
 
 from typing import NamedTuple
@@ -16,7 +17,7 @@ from mufakat_server.services.base.replicated.versions import JOBS_SINCE, SHARES_
 
 from ..indexes.queue import Queue
 from ..model.details import NO_DETAILS
-from ..model.limits import LARGE_PAYLOAD_BYTES, REASON_MULTIPLE, RESERVE_DIVISOR, SHARE_MULTIPLE, SHORT_REASON_BYTES
+from ..model.limits import JOB_OVERHEAD_BYTES, REASON_MULTIPLE, RESERVE_DIVISOR, SHARE_MULTIPLE, SHORT_REASON_BYTES
 from ..model.messages import Message
 from ..storage.store import QueueStore
 from . import dead_letters
@@ -59,7 +60,13 @@ def shares_of(store: QueueStore, queue: Queue) -> list[Share]:
     if (room := store.limits.room) is not None:
         rows.append((MEMORY_ROOM, room.memory_bytes, memory + queue.window_bytes, memory_usage(store)))
         rows.append((DISK_ROOM, room.disk_bytes, size, store.bytes))
-    return [Share(name, limit, held, limit - used) for name, limit, held, used in rows if limit != AMPLE]
+    ending = queue.ready + len(queue.in_flight) + len(queue.delayed) if queue.settings.keep_ms else 0
+    reserve = ending * JOB_OVERHEAD_BYTES
+    return [
+        Share(name, limit, held + reserve, limit - used - reserve)
+        for name, limit, held, used in rows
+        if limit != AMPLE
+    ]
 
 
 def exceeded(store: QueueStore, queue: Queue) -> Share | None:
@@ -104,22 +111,28 @@ def describe_excess(store: QueueStore, queue: Queue, share: Share) -> str:
     )
 
 
-def can_grow(store: QueueStore, queue: Queue, size: int, payload_bytes: int = 0) -> bool:
-    """Returns True if a message of the queue may grow by `size` bytes and a further payload."""
-    settings = queue.settings
-    if settings.has_max_bytes and queue.bytes - queue.dead_bytes + size + payload_bytes > settings.max_bytes:
-        return False
-    return _has_space(
-        store, queue, size + payload_bytes, payload_bytes if payload_bytes >= LARGE_PAYLOAD_BYTES else 0
-    )
+class Growth(NamedTuple):
+    """A number of bytes, and the part of them that stays in memory."""
+
+    size: int
+    memory_bytes: int
 
 
-def _has_space(store: QueueStore, queue: Queue, size: int, large_bytes: int = 0) -> bool:
+def growth_max(store: QueueStore, queue: Queue) -> Growth:
+    """Returns how much the results and the progress of a queue's jobs may add to it."""
+    size, memory_bytes = _growth_in_shares(store, queue)
+    if queue.settings.has_max_bytes:
+        size = min(size, queue.settings.max_bytes - (queue.bytes - queue.dead_bytes))
+    return Growth(size, memory_bytes)
+
+
+def _growth_in_shares(store: QueueStore, queue: Queue) -> Growth:
+    """After this growth, the queue holds `REASON_MULTIPLE` times the space that is free."""
+    left = {False: AMPLE, True: AMPLE}
     for share in shares_of(store, queue):
-        growth = size - large_bytes if share.is_memory else size
-        if share.held_bytes + growth > REASON_MULTIPLE * (share.free_bytes - growth):
-            return False
-    return True
+        own = (REASON_MULTIPLE * share.free_bytes - share.held_bytes) // (REASON_MULTIPLE + 1)
+        left[share.is_memory] = min(left[share.is_memory], own)
+    return Growth(left[False], left[True])
 
 
 def fit_reason(store: QueueStore, queue: Queue, message: Message, reason: str) -> str:
@@ -137,7 +150,7 @@ def fit_reason(store: QueueStore, queue: Queue, message: Message, reason: str) -
 def fit_text(store: QueueStore, queue: Queue, text: str, replaced_bytes: int = 0) -> str:
     """Returns a text for a message of the queue, or its beginning if the queue has no space for it."""
     growth = text_bytes(text) - max(SHORT_REASON_BYTES, replaced_bytes)
-    if growth <= 0 or _has_space(store, queue, growth):
+    if growth <= 0 or growth <= min(_growth_in_shares(store, queue)):
         return text
     kept = text[: SHORT_REASON_BYTES - len(ELLIPSIS)]
     while text_bytes(kept + ELLIPSIS) > SHORT_REASON_BYTES:

@@ -1,7 +1,6 @@
 """Describes batches and lists their members. `prefixes` are those of the client's token."""
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Literal
 
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -11,7 +10,7 @@ from ..storage.batches import FAILED, Batch, BatchTable
 from ..storage.store import QueueStore
 from . import jobs
 from .descriptions import Failed
-from .queries import SCANNED_MAX, seconds_since
+from .queries import seconds_since
 
 BatchState = Literal["open", "running", "cancelling", "succeeded", "failed", "cancelled"]
 MemberFilter = Literal["unfinished", "done", "failed"]
@@ -30,7 +29,7 @@ _CHILD_STATES: dict[int, Literal["running", "done", "failed", "cancelled"]] = {
 }  # fmt: skip
 
 
-class Counts(Struct):
+class BatchCounts(Struct):
     """The members of a batch. A child batch is one member, and final messages are none."""
 
     members: int
@@ -43,7 +42,7 @@ class BatchSummary(Struct, kw_only=True):
     name: str
     state: BatchState
     ended: bool
-    counts: Counts
+    counts: BatchCounts
     parent: str | None
     #: The seconds since the batch was opened, since a job was last added to it or has ended, and since its end.
     age_s: float
@@ -82,18 +81,12 @@ def summary_of(table: BatchTable, batch: Batch, now_ms: int) -> BatchSummary:
         name=batch.name,
         state=state_of(table, batch),
         ended=bool(batch.verdict),
-        counts=Counts(members, batch.unfinished, members - batch.unfinished - batch.failed, batch.failed),
+        counts=BatchCounts(members, batch.unfinished, members - batch.unfinished - batch.failed, batch.failed),
         parent=table[batch.parent].name if batch.parent else None,
         age_s=seconds_since(batch.opened_ms, now_ms) or 0,
         idle_s=seconds_since(batch.active_ms, now_ms) or 0,
         ended_ago_s=seconds_since(batch.ended_ms, now_ms) if batch.verdict else None,
     )
-
-
-def pending(table: BatchTable, prefixes: tuple[str, ...]) -> Iterator[Batch]:
-    """Yields the batches for which something still waits, longest idle first. Looks at `SCANNED_MAX` of them."""
-    batches = (table[batch_id] for batch_id in islice(table.pending, SCANNED_MAX))
-    return (each for each in batches if each.name.startswith(prefixes))
 
 
 def finals_of(store: QueueStore, batch: Batch) -> list[FinalRow]:

@@ -8,7 +8,6 @@ from ..admission.capacity import Capacity
 from ..delivery.views import QUEUE
 from ..indexes.queue import Queue
 from ..model import commands
-from ..model.jobs import Returned
 from ..model.messages import DEAD, IN_FLIGHT, Message
 from ..model.results import (
     AckBatchResult,
@@ -21,8 +20,9 @@ from ..model.results import (
     NackResult,
 )
 from ..storage.store import QueueStore
-from . import delays, results, transitions
+from . import delays, transitions
 from .arrivals import NewMessages
+from .results import ResultKeeper
 
 
 def current_delivery(store: QueueStore, message_id: int, receipt: str | None) -> Message | ErrorResult:
@@ -47,7 +47,7 @@ class Finisher:
     def ack(self, context: ApplyContext, command: commands.Ack) -> CommandResult:
         error = self._acknowledge(command.msg_id, command.receipt)
         if command.returned and error is None:
-            results.keep_result(self._store, command.msg_id, Returned(*command.returned))
+            ResultKeeper(self._store).keep(command.msg_id, *command.returned)
         return {"ok": True} if error is None else {**error}
 
     def _acknowledge(self, message_id: int, receipt: str | None) -> ErrorResult | None:
@@ -75,17 +75,17 @@ class Finisher:
         self._acknowledge(command.msg_id, command.receipt)
         result = new.enqueue(self._store, context)
         if command.returned:
-            results.keep_result(self._store, command.msg_id, Returned(*command.returned))
+            ResultKeeper(self._store).keep(command.msg_id, *command.returned)
         return result
 
     def ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> AckBatchResult:
         items: list[AckItemResult] = []
-        reason = None
+        reason, results = None, ResultKeeper(self._store) if command.returned else None
         context.spend(len(command.messages))
         for message_id, receipt in command.messages:
             if (error := self._acknowledge(message_id, receipt)) is None:
-                if command.returned and (returned := command.returned[len(items)]):
-                    results.keep_result(self._store, message_id, Returned(*returned))
+                if results is not None and (returned := command.returned[len(items)]):
+                    results.keep(message_id, *returned)
                 items.append({"msg_id": str(message_id), "ok": True})
             else:
                 reason = reason or error["reason"]

@@ -182,7 +182,8 @@ class BatchTable:
 
     def on_changed(self, batch: Batch, now_ms: int) -> None:
         """Updates everything that depends on a batch, up to its last ancestor."""
-        while True:
+        # A running batch that has already changed at this time has nothing new for its ancestors.
+        while not batch.unfinished or batch.active_ms != now_ms or batch.verdict or batch.due_ms:
             batch.active_ms = now_ms
             if batch.unfinished:
                 batch.verdict, batch.ended_ms = "", 0
@@ -238,7 +239,9 @@ class BatchTable:
 
     def _set_timer(self, batch: Batch) -> None:
         """The timer gives a verdict to an idle batch, or forgets one that nothing refers to."""
-        has_timer = not batch.unfinished and (not batch.verdict or not batch.holders or batch.has_waiting)
+        has_timer = (
+            (not batch.holders or batch.has_waiting) if batch.verdict else not (batch.unfinished or batch.is_closed)
+        )
         due_ms = batch.active_ms + BATCH_IDLE_MS if has_timer else 0
         if due_ms != batch.due_ms:
             if batch.due_ms:

@@ -35,7 +35,7 @@ def last_outcome(message: Message, way_out: Exit) -> int:
     return CANCELLED if message.is_cancelled else _OUTCOMES[way_out]
 
 
-def record_of(queue: Queue, message_id: int, message: Message, way_out: Exit, now_ms: int) -> Message:
+def record_of(queue: Queue, message_id: int, message: Message, way_out: Exit, now_ms: int, stamp: int) -> Message:
     """Returns the record for a message that leaves now. Its `since_ms` is the start of its `keep`."""
     before, state = message.details or NO_DETAILS, last_outcome(message, way_out)
     job = before.job or NO_JOB
@@ -45,7 +45,9 @@ def record_of(queue: Queue, message_id: int, message: Message, way_out: Exit, no
         job = replace(job, started_ms=now_ms if way_out == "popped" else queue.running.get(message_id, 0))
     if way_out == "popped" and message.large_bytes:
         job = replace(job, is_popped=True)
-    details = before.changed(job=job, since_ms=now_ms, snoozed_ms=0, unanswered=0, last_attempt_receipt=0)
+    if before.snoozed_ms or before.unanswered or before.last_attempt_receipt:
+        before = before.changed(snoozed_ms=0, unanswered=0, last_attempt_receipt=0)
+    details = before.changed(job=job, since_ms=now_ms, stamp=stamp)
     return Message(
         message.queue, message.payload, message.priority, message.enqueued_ms, 0, state,
         now_ms + keep_ms_of(queue, message), 0, message.deliveries + (way_out == "popped"), None, details,

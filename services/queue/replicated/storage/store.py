@@ -346,7 +346,8 @@ class QueueStore:
             stays_purged = cutoff.purges(message_id, old) and cutoff.purges(message_id, new)
             if new.serial(message_id) < cutoff.before_id and not stays_purged:
                 new = self._spared(new)
-        if new.state != IN_FLIGHT and new.state != old.state and self.version >= MARKS_SINCE:
+        # A new record has its stamp already.
+        if new.state != IN_FLIGHT and new.state != old.state and new.state <= WAITING and self.version >= MARKS_SINCE:
             new = self._stamped(new)
         if (old.due_ms or old.expires_ms) and (deadline_ms := old.deadline_ms):
             self.calendar.clear(old.queue, message_id, deadline_ms)
@@ -437,7 +438,9 @@ class QueueStore:
     def _maybe_keep(self, queue: Queue | None, message_id: int, message: Message, way_out: Exit) -> bool:
         """Turns a leaving message into its record. If it leaves none, removes what refers to it and returns False."""
         if queue is not None and way_out != "deleted" and message.state <= WAITING and keep_ms_of(queue, message):
-            self.move(queue, message_id, message, record_of(queue, message_id, message, way_out, self.time_ms))
+            self.last_stamp += 1
+            record = record_of(queue, message_id, message, way_out, self.time_ms, self.last_stamp)
+            self.move(queue, message_id, message, record)
             return True
         if (job := message.job) is None:
             return False

@@ -6,6 +6,7 @@ from itertools import islice, takewhile
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE
 
 from ..indexes.queue import Queue
 from ..model.commands import Redrive
@@ -88,7 +89,9 @@ def _requeue(
     store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, dead: Message, to: Queue
 ) -> Limit | None:
     """Requeues a dead letter in `to`, or returns the limit that prevents it."""
-    size = _redriven_bytes(dead) + (0 if to is queue else carried_bytes(queue, dead))
+    size = 0
+    if to.settings.has_max_bytes or context.version < DISK_LIMIT_SINCE:
+        size = _redriven_bytes(dead) + (0 if to is queue else carried_bytes(queue, dead))
     if limit := to.exceeded_limit(1, size, context.version):
         return limit
     if to is queue:
@@ -109,8 +112,12 @@ def dead_after(store: QueueStore, queue: Queue, command: Redrive, after_id: int)
 def redriven(store: QueueStore, context: ApplyContext, dead: Message, arrived_ms: int) -> Message:
     """Returns the record of a dead letter that is ready again, or that waits for its batch again."""
     before = dead.details or NO_DETAILS
-    kept = before.sent(source=before.source, arrived_ms=arrived_ms, cause=before.cause, died_ms=before.died_ms)
-    state = WAITING if before.job is not None and before.job.waits and before.cause is None else READY
+    kept = before.sent(source=before.source, arrived_ms=arrived_ms)
+    state = READY
+    if before.cause is not None:
+        kept = kept.changed(cause=before.cause, died_ms=before.died_ms)
+    elif before.job is not None and before.job.waits:
+        state = WAITING
     return replace(dead, expires_ms=0, state=state, receipt=0, deliveries=0, details=store.requeued(context, kept))
 
 
