@@ -9,7 +9,7 @@ SETUP is a `Setup` as JSON. Each member returns its number, and the final job re
 
 import json
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from statistics import median
 from time import monotonic
@@ -32,6 +32,14 @@ class Roles(NamedTuple):
     fan_out: Callable[[int], int]
 
 
+def echo(number: int) -> int:
+    return number
+
+
+def add_up(numbers: Iterable[int]) -> int:
+    return sum(numbers)
+
+
 @contextmanager
 def _ours(setup: Setup, url: str, queue: str) -> Iterator[Roles]:
     import mufakat.sync
@@ -40,8 +48,8 @@ def _ours(setup: Setup, url: str, queue: str) -> Iterator[Roles]:
         members, finals = client.queue(queue), client.queue(f"{queue}-final")
 
         def work() -> None:
-            members.worker(concurrency=setup.concurrency)(lambda number: number)
-            finals.worker(concurrency=1)(lambda _: sum(client.current_batch().results()))
+            members.worker(concurrency=setup.concurrency)(echo)
+            finals.worker(concurrency=1)(lambda _: add_up(client.current_batch().results()))
             client.run()
 
         def fan_out(count: int) -> int:
@@ -58,7 +66,7 @@ def _celery(setup: Setup, url: str, queue: str) -> Iterator[Roles]:
 
     app = Celery("bench", broker=url, backend=url)
     app.conf.update(task_default_queue=queue, worker_enable_remote_control=False)
-    member, final = app.task(name="member")(lambda number: number), app.task(name="final")(lambda found: sum(found))
+    member, final = app.task(name="member")(echo), app.task(name="final")(add_up)
     worker = ["worker", f"--pool={setup.pool}", f"--concurrency={setup.concurrency}"]
     worker += ["--without-gossip", "--without-mingle", "--without-heartbeat"]
     yield Roles(

@@ -23,7 +23,9 @@ def costs(size: int) -> dict[str, int]:
 
     def read() -> None:
         batch = store.batches.named("pages")
-        assert batches.summary_of(store.batches, batch, driver.time_ms).counts == batches.BatchCounts(size + 1, size, 1, 0)
+        assert batches.summary_of(store.batches, batch, driver.time_ms).counts == batches.BatchCounts(
+            size + 1, size, 1, 0
+        )
         batches.finals_of(store, batch)
 
     return {
@@ -35,4 +37,7 @@ def costs(size: int) -> dict[str, int]:
 
 
 def test_a_member_and_a_status_cost_the_same_in_a_small_and_a_large_batch():
+    # The first run creates the shapes of the details.
+    costs(1_000)
+
     assert costs(30_000) == pytest.approx(costs(1_000), rel=0.05)
