@@ -30,7 +30,7 @@ include_patterns = [
     "docs/**.md", "CHANGELOG.md", ".github/[CS]*.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md",
     "raft/payloads/DESIGN.md", "raft/admission/DESIGN.md", "raft/health/DESIGN.md", "tests/scenarios/README.md",
     "services/base/node/space/DESIGN.md", "tests/chaos/history/README.md", "tests/lease_model/README.md",
-    "services/queue/replicated/delivery/DESIGN.md",
+    "services/queue/replicated/delivery/DESIGN.md", "services/queue/replicated/batches/DESIGN.md",
 ]  # fmt: skip
 # The first two patterns match the hidden folders except .github.
 exclude_patterns = [".[!g]*", ".git", "build", "**/__pycache__"]
