@@ -8,7 +8,7 @@ from bench.python import records
 from bench.python.worker_client import Meter, payloads_of
 from bench.report.tables import BLOCKS
 from bench.results import PUBLISHED, read_results
-from bench.sections.python import BACKLOG_WARM_UP_JOBS, PACED_WARM_UP_JOBS, job_figures
+from bench.sections.python import BACKLOG_WARM_UP_JOBS, BATCH_MS, PACED_WARM_UP_JOBS, SUBMIT_MS, job_figures
 
 pytestmark = pytest.mark.long
 
@@ -72,3 +72,12 @@ def test_workers_are_compared_in_each_setup_and_at_their_best():
 
     assert "| threads, 64 | Peer | 40 | 1.50 | 7 |" in text
     assert text.endswith("our worker has 0.75 of its peer's rate with threads.")
+
+
+def test_batches_are_compared_at_the_best_time_of_each_system():
+    times = {"our worker, 8": (40, 5), "our worker, 64": (20, 8), "Celery, a": (100, 9), "Celery, b": (300, 2)}
+    samples = {worker: {BATCH_MS: [batch], SUBMIT_MS: [submit]} for worker, (batch, submit) in times.items()}
+
+    text = BLOCKS["batches"]({"batches": replace(read_results(PUBLISHED)["load"], samples=samples)})
+
+    assert text.endswith("| Celery's best time / our best time | 5.00 | 0.40 |")
