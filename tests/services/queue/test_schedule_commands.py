@@ -5,6 +5,8 @@ from random import Random
 from msgspec.structs import replace
 
 from mufakat_server.services.base.replicated.versions import since
+from mufakat_server.services.queue.replicated.model.commands import Configure, Delete, Dequeue, Enqueue, Reject
+from mufakat_server.services.queue.replicated.model.jobs import Tracking
 from mufakat_server.services.queue.replicated.schedules import apply as firing
 from mufakat_server.services.queue.replicated.schedules.commands import Fire, Firing, Schedule, Unschedule
 from mufakat_server.services.queue.replicated.schedules.state import Scheduled
@@ -102,3 +104,15 @@ def test_number_and_size_of_schedules_are_limited(queue, monkeypatch):
     assert queue(Unschedule("report")) == {"ok": True, "deleted": False}
     assert (queue.features.schedules.bytes, queue.features.schedules.next_ms()) == (0, None)
     assert queue(replace(WEEKLY, name="other"))["ok"]
+
+
+def test_run_is_skipped_for_a_kept_id_that_has_outlived_its_queue(queue):
+    queue(Configure("jobs", dead_letter_queue="failed"))
+    queue(Enqueue("jobs", b"1", dedup_id="weekly", tracking=Tracking(is_kept_id=True)))
+    queue(Dequeue("jobs"))
+    queue(Reject(1))
+    queue(Delete("jobs"))
+    queue(replace(WEEKLY, dedup_id="weekly"))
+
+    assert fire(queue, 200, next_ms=300) == 0
+    assert found(queue).skipped == 1

@@ -118,7 +118,8 @@ def _fired(
         details_bytes = 0 if details is None else details.counted_bytes
         if spec.dedup_id and first_with(store, spec.queue, spec.dedup_id) is not None:
             outcome, skipped = "skipped", skipped + 1
-            if context.version >= SKIPPED_RUNS_SINCE:
+            # A kept id outlives its queue if its job has moved.
+            if context.version >= SKIPPED_RUNS_SINCE and spec.queue in store.queues:
                 store.queues[spec.queue].counters.skipped_runs += 1
         elif capacity.check_one(spec.queue, len(spec.payload), details_bytes) is not None:
             refused += not (outcome == "refused" and last_ms == due_ms)
