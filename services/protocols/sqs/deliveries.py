@@ -78,9 +78,10 @@ async def _delete(call: SqsCall, queue: Queue, handles: Sequence[Handle]) -> lis
     check(batch)
     held = store_of(call.node()).messages
     if queue.name.endswith(FIFO):
+        remaining = {each for each, *_ in handles if each in held and not held[each].is_record}
         return [
             not result["ok"]
-            and (result["reason"] == "stale_receipt" or handle.message_id in held or handle.is_overdue(now_ms))
+            and (result["reason"] == "stale_receipt" or handle.message_id in remaining or handle.is_overdue(now_ms))
             for handle, result in zip(handles, batch["results"], strict=True)
         ]
     # The ack fails if the visibility timeout has expired. A standard queue still lets the consumer delete the

@@ -8,15 +8,17 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from mufakat_server.raft.errors import OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.errors import NotKnownToAll, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import ResultT
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.versions import JOBS_SINCE
 
 from ..replica import features_of
 from ..replicated.machine import QueueMachine
 from ..replicated.model.commands import Purge, Redrive
+from ..replicated.model.messages import WAITING
 from ..replicated.model.results import SweepResult
 from ..replicated.sweeps import old
 from ..replicated.sweeps.commands import COUNTED, ContinueSweep, CountField, StartSweep, SweepStep, fields_of
@@ -41,6 +43,8 @@ async def run_sweep(
     """
     node = call.node()
     if isinstance(step, Purge):
+        if node.machine.version < JOBS_SINCE and max(step.states) >= WAITING:
+            raise NotKnownToAll()
         await _wait_redrives(call, step)
     command = StartSweep(step.OP, fields_of(step), as_of)
     result = await call.replicate_at(node, command, command if as_of else step)

@@ -5,8 +5,10 @@ import asyncio
 import pytest
 
 from mufakat_server.services.queue.local.parts import local_queues
+from mufakat_server.services.queue.replicated.model.commands import Configure
 from mufakat_server.services.queue.replicated.model.limits import PROGRESS_BYTES_MAX
 from tests.helpers import eventually
+from tests.services.protocols.sqs.server import serving_sqs
 
 
 async def send(served, queue="q", **fields):
@@ -207,3 +209,21 @@ async def test_redrive_of_1000_forwarded_ids_takes_several_steps(served):
 @pytest.mark.parametrize("query", [{}, {"queue": "q"}, {"dedup_id": "a"}, {"msg_id": "1", "dedup_id": "a"}])
 async def test_query_must_name_one_job(served, query):
     assert (await served.get("job", **query))[0] == 400
+
+
+@pytest.mark.parametrize(("state", "code"), [("dead", 200), ("waiting", 503), ("ended", 503)])
+async def test_purge_of_a_new_state_is_refused_during_a_rolling_upgrade(not_upgraded, state, code):
+    """An older node would take the state for `dead`, and could start a sweep that the other nodes do not have."""
+    await send(not_upgraded)
+
+    assert (await not_upgraded.post("purge", {"queue": "q", "state": state}))[0] == code
+
+
+async def test_retry_of_an_sqs_fifo_delete_succeeds_although_the_job_has_left_a_record():
+    async with serving_sqs() as sqs:
+        url = await sqs.fifo_with("a1")
+        sqs.node.log.apply(Configure("jobs.fifo", keep_ms=60_000))
+        (message,) = await sqs.received(url)
+
+        for _ in range(2):
+            assert await sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"]) == {}
