@@ -159,3 +159,12 @@ async def test_depth_is_limited(served):
     ]
 
     assert [(await served.post("batch/open", each))[0] for each in bodies] == [200] * BATCH_DEPTH_MAX + [400]
+
+
+async def test_error_of_a_full_queue_names_its_waiting_messages(served):
+    await served.ok("config", {"queue": "succeeded", "max_messages": 1})
+    await served.ok("batch/open", {"name": "b", "final": FINALS})
+
+    code, error = await served.post("push", {"queue": "succeeded", "payload": 1})
+
+    assert code == 429 and "wait for their batch" in error["detail"]

@@ -9,8 +9,10 @@ import pytest
 from mufakat_server.services.base.replicated.limits import SetLimits, text_bytes
 from mufakat_server.services.base.replicated.room import AMPLE, Room
 from mufakat_server.services.base.replicated.versions import SHARES_SINCE
+from mufakat_server.services.queue.replicated.batches.commands import CloseBatch, OpenBatch
 from mufakat_server.services.queue.replicated.model.commands import (
     Ack,
+    AckBatch,
     AckThen,
     Configure,
     Dequeue,
@@ -21,6 +23,7 @@ from mufakat_server.services.queue.replicated.model.commands import (
     Reject,
     rows_of,
 )
+from mufakat_server.services.queue.replicated.model.jobs import Returned, Tracking
 from mufakat_server.services.queue.replicated.model.limits import SHORT_REASON_BYTES
 from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule
 from tests.services.queue.move_tools import begin, go_on
@@ -205,3 +208,27 @@ def test_records_of_a_full_queue_stay_within_its_share(queue, limit):
 
     assert 0.88 < queue.machine.used()[limit] / (1 << 20) < 0.9
     assert "`keep`" in queue(Enqueue("q", b"1"))["detail"]
+
+
+def test_texts_for_missing_results_respect_max_bytes(queue):
+    queue(Configure("q", max_bytes=100_000))
+    queue(EnqueueBatch((ROW,) * 50, tracking=(Tracking(60_000),) * 50))
+    ids = [take(queue) for _ in range(50)]
+
+    queue(AckBatch(tuple((each, None) for each in ids), (Returned(b"", "😀" * 1_000),) * 50))
+
+    store = queue.machine.store
+    first, *_, last = [store.messages[each].job.no_result for each in ids]
+    assert (len(first), last[0], last[-3:]) == (1_000, "😀", "...")
+    assert store.queues["q"].bytes <= 100_000 + 50 * SHORT_REASON_BYTES
+
+
+def test_ended_batches_leave_half_of_a_small_node_to_the_queues(queue):
+    queue.machine.limits.room = Room(LIMIT, AMPLE)
+    for number in range(1_000):
+        if not (result := queue(OpenBatch(str(number))))["ok"]:
+            break
+        queue(CloseBatch(str(number)))
+
+    assert "`memory_room_bytes`" in result["detail"]
+    assert fill(queue, "q")[0] > 400

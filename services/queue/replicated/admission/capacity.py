@@ -14,6 +14,7 @@ from itertools import chain
 from math import ceil, inf
 
 from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.room import MEMORY_ROOM
 from mufakat_server.services.base.replicated.versions import (
     DEAD_KEPT_SINCE,
     DISK_LIMIT_SINCE,
@@ -129,11 +130,15 @@ class Capacity:
         return SpaceError(ok=False, reason="quota", detail=detail, share_of=share.limit)
 
     def check_batches(self, growth: int) -> ErrorResult | None:
-        if not growth or self._store.batches.bytes + growth <= self._limit["batch_bytes_max"]:
+        """Nothing frees a batch early. So batches get only half of scarce memory, or they would stop all queues."""
+        limit, remedy = self._limit["batch_bytes_max"], "raise `batch_bytes_max` with /admin/limits"
+        if (room := self._limits.room) is not None and room.memory_bytes // 2 < limit:
+            limit, remedy = room.memory_bytes // 2, f"give the nodes more memory (this is half of `{MEMORY_ROOM}`)"
+        if self._store.batches.bytes + growth <= limit:
             return None
         return quota(
-            f"the batches would exceed the limit of {self._limit['batch_bytes_max']} bytes (each stays for a day "
-            "after its end); retry later, or raise `batch_bytes_max` with /admin/limits"
+            f"the batches would exceed the limit of {limit} bytes (each stays for a day after its end); retry later, "
+            f"or {remedy}"
         )
 
     def check_dedup_ids(self, ids: Mapping[str, list[str]], version: int) -> ErrorResult | None:
@@ -250,6 +255,12 @@ class Capacity:
             return quota(
                 f"this queue would exceed its limit of {getattr(queue.settings, limit)} {unit}, of which {used} are "
                 f"{shares.RECORDS}; retry later, purge the state `ended`, or raise `{limit}` with /queue/config"
+            )
+        if queue.waiting:
+            return quota(
+                f"this queue would exceed its `{limit}` of {getattr(queue.settings, limit)}, and {queue.waiting} of "
+                "its messages are final messages that wait for their batch; consume messages, close or cancel "
+                f"batches, or raise `{limit}` with /queue/config"
             )
         if limit == "max_messages":
             return quota(

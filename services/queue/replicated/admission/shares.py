@@ -152,6 +152,13 @@ def fit_text(store: QueueStore, queue: Queue, text: str, replaced_bytes: int = 0
     growth = text_bytes(text) - max(SHORT_REASON_BYTES, replaced_bytes)
     if growth <= 0 or growth <= min(_growth_in_shares(store, queue)):
         return text
+    return shortened(text)
+
+
+def shortened(text: str) -> str:
+    """Returns the text, or its beginning if it has more than `SHORT_REASON_BYTES`."""
+    if text_bytes(text) <= SHORT_REASON_BYTES:
+        return text
     kept = text[: SHORT_REASON_BYTES - len(ELLIPSIS)]
     while text_bytes(kept + ELLIPSIS) > SHORT_REASON_BYTES:
         kept = kept[:-1]

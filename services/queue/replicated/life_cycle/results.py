@@ -1,5 +1,7 @@
 """Stores the result and the progress of a job, if they fit. Their command never fails because of them."""
 
+from mufakat_server.services.base.replicated.limits import text_bytes
+
 from ..admission import shares
 from ..indexes.queue import Queue
 from ..model.jobs import NO_JOB
@@ -32,14 +34,23 @@ class ResultKeeper:
             self._queue, (self._size_left, self._memory_left) = queue, shares.growth_max(store, queue)
         size = MESSAGE_OVERHEAD_BYTES + len(result)
         memory_bytes = MESSAGE_OVERHEAD_BYTES if len(result) >= LARGE_PAYLOAD_BYTES else size
-        if result and size <= self._size_left and memory_bytes <= self._memory_left:
-            self._size_left -= size
-            self._memory_left -= memory_bytes
+        if result and self._reserve(size, memory_bytes):
             store.add_result(queue, message_id, result)
             return
         queue.counters.results_missing += 1
-        no_result = NO_SPACE if result else shares.fit_text(store, queue, no_result)
+        if result:
+            no_result = NO_SPACE
+        elif not self._reserve(size := text_bytes(no_result), size):
+            no_result = shares.shortened(no_result)
         store.move(queue, message_id, record, record.with_job(no_result=no_result))
+
+    def _reserve(self, size: int, memory_bytes: int) -> bool:
+        """Returns False if the queue has no space for these bytes."""
+        if size > self._size_left or memory_bytes > self._memory_left:
+            return False
+        self._size_left -= size
+        self._memory_left -= memory_bytes
+        return True
 
 
 def with_progress(store: QueueStore, queue: Queue, message: Message, progress: bytes) -> Message:
