@@ -56,3 +56,14 @@ def test_missing_command_stops_the_worker(node, key):
 
         assert done.returncode != 0 and "no-such-command" in done.stderr
         assert not job.status().has_ended
+
+
+def test_kept_job_gets_the_same_environment_and_leaves_the_output_alone(node, key, monkeypatch):
+    """A shell would drop this variable. One guard runs all three commands."""
+    monkeypatch.setenv("log.level", "debug")
+    with mufakat.sync.connect(node) as mk:
+        first, _, last = mk.queue(key).submit(1), mk.queue(key).send(2), mk.queue(key).submit(3)
+
+        done = run(node, key, "--", "printenv", "log.level")
+
+        assert ("debug\n" * 3, "debug", "debug") == (done.stdout, first.result(timeout=0), last.result(timeout=0))

@@ -156,7 +156,9 @@ def _is_in_group(pid: int, group: int) -> bool:
         return False
 
 
-def _execute(words: Sequence[str], permission: int, report: Callable[[str, int], None]) -> NoReturn:
+def _execute(
+    words: Sequence[str], permission: int, report: Callable[[str, int], None], stdout: int | None
+) -> NoReturn:
     """Runs in the forked child: waits for a byte on the pipe `permission`, and then executes the command."""
     code = NOT_EXECUTABLE
     try:
@@ -165,6 +167,9 @@ def _execute(words: Sequence[str], permission: int, report: Callable[[str, int],
         # Restore the default actions. Python ignores these signals, and the command would inherit that.
         for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)
+        if stdout is not None:
+            os.dup2(stdout, 1)
+            os.close(stdout)
         if os.read(permission, 1):
             os.execvp(words[0], list(words))
     except (OSError, ValueError) as error:
@@ -205,14 +210,15 @@ class Guard:
         #: Becomes readable when a signal arrives.
         self._wakeup, self._wakeup_writer = os.pipe()
 
-    def run(self, words: Sequence[str], *, waits_for_remaining: bool = True) -> int:
+    def run(self, words: Sequence[str], *, waits_for_remaining: bool = True, stdout: int | None = None) -> int:
         """Returns the exit code of the command, or 128 plus the number of the signal that ended it.
 
         Args:
             waits_for_remaining: if false, processes that outlive a signalled command get only the grace time.
+            stdout: the descriptor for the standard output of the command. This method closes it.
         """
         adopt_orphans()
-        self._start(words)
+        self._start(words, stdout)
         while self._code is None and self._is_held():
             self._wait(self._held_until_s - time.monotonic())
         if self._code is None or self._is_parent_gone or (self._code < 0 and not waits_for_remaining):
@@ -237,7 +243,7 @@ class Guard:
         for descriptor in (self._channel, self._wakeup, self._wakeup_writer):
             os.close(descriptor)
 
-    def _start(self, words: Sequence[str]) -> None:
+    def _start(self, words: Sequence[str], stdout: int | None) -> None:
         # Unblock SIGINT. `lock run` blocked it, so that Ctrl-C causes no traceback while the guard's Python starts.
         if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
             signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -247,7 +253,9 @@ class Guard:
         self._pid = os.fork()
         if not self._pid:
             os.close(writer)
-            _execute(words, permission, self._report)
+            _execute(words, permission, self._report, stdout)
+        if stdout is not None:
+            os.close(stdout)
         self._group = self._pid if self._leads_a_group else os.getpgrp()
         if self._leads_a_group:
             with suppress(ProcessLookupError):
@@ -354,8 +362,8 @@ class Guard:
 def serve(descriptor: int, parent: int, grace_s: float, words: Sequence[str]) -> int:
     """Runs the command once for each request on a control socket. Returns the exit code for this process.
 
-    A request is `SECONDS NAME=VALUE...` with null bytes as separators. It has two file descriptors: the socket for
-    this run, and standard input.
+    A request is `SECONDS NAME=VALUE...` with null bytes as separators. Its file descriptors are the socket for
+    this run, standard input, and optionally standard output.
     The guard confirms a request with one byte, and later sends the exit code as one byte. If the command leaves a
     process running, the guard exits with that code instead. Otherwise a later run could kill that process.
     """
@@ -365,15 +373,15 @@ def serve(descriptor: int, parent: int, grace_s: float, words: Sequence[str]) ->
     no_input = os.dup(0)
     with socket.socket(fileno=descriptor) as control, suppress(ConnectionError):
         control.set_inheritable(False)
-        while (received := socket.recv_fds(control, REQUEST_BYTES_MAX, 2))[0]:
-            request, (channel, stdin) = received[:2]
+        while (received := socket.recv_fds(control, REQUEST_BYTES_MAX, 3))[0]:
+            request, (channel, stdin, *stdout) = received[:2]
             held_s, *variables = request.split(b"\0")
             control.send(b"!")
             os.environb.update(each.partition(b"=")[::2] for each in variables)
             os.dup2(stdin, 0)
             os.close(stdin)
             guard = Guard(channel, parent, True, float(held_s), grace_s)
-            code = guard.run(words, waits_for_remaining=False)
+            code = guard.run(words, waits_for_remaining=False, stdout=stdout[0] if stdout else None)
             with suppress(ChildProcessError):
                 os.waitpid(-1, os.WNOHANG)
                 return code

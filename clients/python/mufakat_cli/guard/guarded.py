@@ -94,7 +94,12 @@ class Guarded:
             return await self._supervise(process.wait(), time_left_s, kill)
 
     async def run_in(
-        self, pool: GuardPool, time_left_s: Callable[[], float], environ: Mapping[str, str], stdin: bytes
+        self,
+        pool: GuardPool,
+        time_left_s: Callable[[], float],
+        environ: Mapping[str, str],
+        stdin: bytes,
+        stdout: int | None = None,
     ) -> Exit:
         """Like `run`, for the command of a pool. Other commands may run at the same time."""
 
@@ -104,7 +109,8 @@ class Guarded:
                 os.killpg(pid, signal.SIGKILL)
 
         with closing(self._channel):
-            return await self._supervise(pool.run(self._guard_end, time_left_s(), environ, stdin), time_left_s, kill)
+            running = pool.run(self._guard_end, time_left_s(), environ, stdin, stdout)
+            return await self._supervise(running, time_left_s, kill)
 
     async def _supervise(
         self, exit_code: Awaitable[int], time_left_s: Callable[[], float], kill: Callable[[int], None]

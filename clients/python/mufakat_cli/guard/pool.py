@@ -33,12 +33,15 @@ class GuardPool:
         self._grace_s = grace_s
         self._idle: list[PooledGuard] = []
 
-    async def run(self, channel: socket.socket, held_s: float, environ: Mapping[str, str], stdin: bytes) -> int:
+    async def run(
+        self, channel: socket.socket, held_s: float, environ: Mapping[str, str], stdin: bytes, stdout: int | None
+    ) -> int:
         """Runs the command once. Returns its exit code, or the negative number of the signal that killed its guard.
 
         Args:
             channel: the guard's end of the socket for this run. This method closes it.
             environ: additional environment variables, without null bytes. Each run must use the same names.
+            stdout: the descriptor for its standard output, or None for that of this process.
         """
         request = "\0".join([str(held_s), *map("=".join, environ.items())]).encode()
         loop = asyncio.get_running_loop()
@@ -48,7 +51,7 @@ class GuardPool:
             pipe.write(stdin)
             # The transport writes the rest of a large input before it closes the pipe.
             pipe.close()
-            pooled = await self._assign(request, (channel.fileno(), reader))
+            pooled = await self._assign(request, (channel.fileno(), reader, *([] if stdout is None else [stdout])))
         if code := await _receive(pooled.control):
             self._idle.append(pooled)
             return code[0]

@@ -15,14 +15,12 @@ The standard output of a job with a `keep` passes through this process, and beco
 """
 
 import asyncio
-import errno
 import os
 import selectors
-import shutil
 import signal
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager, closing, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Any
@@ -54,8 +52,6 @@ HOLD_CODE = 75
 SCHEDULE_VARIABLES = {"MUFAKAT_SCHEDULE": ("mufakat.schedule", 4_096), "MUFAKAT_DUE": ("mufakat.due", 64)}
 #: Maximum size of an output that becomes a result. It is also the largest capacity of a pipe on Linux.
 OUTPUT_BYTES_MAX = 1 << 20
-#: Replaces itself with the command, whose standard output goes to the named pipe in the variable.
-REDIRECT = ("/bin/sh", "-c", 'exec >"$_MUFAKAT_OUTPUT"; unset _MUFAKAT_OUTPUT; exec "$@"', "mufakat")
 
 
 class Worker:
@@ -86,7 +82,6 @@ class Worker:
         self._is_raw = is_raw
         self._words = words
         self._guards = GuardPool(words, KILL_SECONDS)
-        self._redirecting_guards = GuardPool((*REDIRECT, *words), KILL_SECONDS)
         self._copiers = Threads(concurrency, "output")
         self._concurrency = concurrency
         self._idle_s = idle_s
@@ -115,7 +110,7 @@ class Worker:
         self._end_by_signals()
         work = Queues(client, self._source, None, RETRY)
         try:
-            async with client, aclosing(self._guards), aclosing(self._redirecting_guards):
+            async with client, aclosing(self._guards):
                 await self._prepare(client)
                 async with asyncio.TaskGroup() as group:
                     self._jobs = Jobs(group)
@@ -246,13 +241,9 @@ class Worker:
         stdin = as_raw(message.payload) if self._is_raw else f"{as_text(as_json(message.payload))}\n".encode()
         if message.keep is None:
             ended = await Guarded().run_in(self._guards, time_left_s, _variables(message), stdin)
-        elif shutil.which(self._words[0]) is None:
-            # The shell would report this as an ordinary failure.
-            ended = Exit(0, 0, errno.EACCES if shutil.which(self._words[0], os.F_OK) else errno.ENOENT, False)
         else:
             async with _captured(self._copiers) as (pipe, output):
-                variables = {**_variables(message), "_MUFAKAT_OUTPUT": pipe}
-                ended = await Guarded().run_in(self._redirecting_guards, time_left_s, variables, stdin)
+                ended = await Guarded().run_in(self._guards, time_left_s, _variables(message), stdin, pipe)
             message.on_returned(_result_of(output, is_raw=self._is_raw))
         if ended.errno:
             # Stop the worker. Otherwise every message of the queue would fail and become a dead letter.
@@ -268,27 +259,21 @@ class Worker:
 
 
 @asynccontextmanager
-async def _captured(threads: Threads) -> AsyncIterator[tuple[str, bytearray]]:
-    """Yields the path of a named pipe, and the start of what it has received. All of it goes to standard output."""
-    # Imported late, because a job without `keep` does not need it.
-    from tempfile import TemporaryDirectory
-
+async def _captured(threads: Threads) -> AsyncIterator[tuple[int, bytearray]]:
+    """Yields the writing end of a pipe, and the start of what it has received. All of it goes to standard output."""
     output = bytearray()
-    with TemporaryDirectory(prefix="mufakat-") as folder:
-        os.mkfifo(path := os.path.join(folder, "output"))
-        # This process is a writer too, so the pipe has no end of file before the command opens it.
-        pipe = os.open(path, os.O_RDWR | os.O_NONBLOCK)
-        ended, running = os.pipe()
-        # A slow reader of the standard output must not block the event loop, which extends the messages.
-        copying = threads.call(partial(_copy, pipe, ended, output))
-        try:
-            with closing(os.fdopen(running, "wb")):
-                yield path, output
-        except BaseException:
-            await copying.wait(END_SECONDS)
-            raise
-        await copying.wait()
-        copying.result()
+    (pipe, writer), (ended, running) = os.pipe(), os.pipe()
+    os.set_blocking(pipe, False)
+    # A slow reader of the standard output must not block the event loop, which extends the messages.
+    copying = threads.call(partial(_copy, pipe, ended, output))
+    try:
+        with os.fdopen(writer, "wb"), os.fdopen(running, "wb"):
+            yield writer, output
+    except BaseException:
+        await copying.wait(END_SECONDS)
+        raise
+    await copying.wait()
+    copying.result()
 
 
 def _copy(pipe: int, ended: int, output: bytearray) -> None:
