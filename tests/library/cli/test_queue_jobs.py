@@ -148,6 +148,31 @@ def test_batch_is_filled_listed_and_awaited(queue, post, finish, key, monkeypatc
     assert "had already succeeded" in queue("batch Q --cancel", 5)
 
 
+def test_batch_needs_no_other_program(queue):
+    opening = "batch Q --open --then Q merge --on-failure Q alert"
+    assert "state open" in queue(opening)
+    assert "already exists" in queue(opening)
+    job = queue("send Q page --batch Q --member 1 --keep 60")
+    assert "state running" in queue("batch Q --close")
+    for line in ("batch Q --then Q 1", "batch --open", "batch Q --close --cancel", "ack 1 2 --result 3"):
+        queue(line, 2)
+
+    queue(f"ack {queue('receive Q').split()[0]} --result '[1, 2]'")
+
+    assert queue(f"job {job} --result") == "[1, 2]"
+    assert queue("batch Q --close --wait 60").endswith("failed skipped")
+    assert queue("receive Q --ack") == "merge"
+
+
+def test_unknown_or_cancelled_batch_cannot_be_closed(queue):
+    queue("batch Q --close", 5)
+    queue("batch Q --open")
+    queue("batch Q --cancel")
+
+    for option in ("--open", "--close"):
+        assert "was cancelled" in queue(f"batch Q {option}", 3)
+
+
 def test_failed_batch_names_its_failed_members(queue, post, finish, key):
     post("batch/open", name=key)
     job = queue("send Q 1 --batch Q --member a")

@@ -1,6 +1,7 @@
-"""The command `mufakat queue batch`, which lists, shows, awaits and cancels batches."""
+"""The command `mufakat queue batch`, which opens, closes, lists, shows, awaits and cancels batches."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 
 import click
 
@@ -9,13 +10,24 @@ from ..connection import PAGE_MAX, Cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NotFound
 from ..listings import Cells, Page, limit_option, print_pages
 from ..output import NONE, as_text, note, print_table, seconds, warn
+from ..values import value_of
 from .waiting import WAIT_OPTION, Status, wait_for_end
 
 _COUNTS = ("members", "unfinished", "done", "failed")
+#: The `when` of final messages, by their option.
+_WHEN = {"then": "succeeded", "on_failure": "failed", "on_end": "ended"}
+#: The `keep` of final jobs. It is that of the library, whose import would slow `--help`.
+_KEEP_SECONDS = 86_400
+_final_option = partial(click.option, nargs=2, multiple=True, metavar="QUEUE VALUE")
 
 
 @click.command("batch")
 @click.argument("name", required=False)
+@click.option("--open", "opens", is_flag=True, help="Create the batch, unless it exists.")
+@_final_option("--then", help="With --open, a final job that starts if all members are done.")
+@_final_option("--on-failure", help="With --open, a final job that starts if a member has failed.")
+@_final_option("--on-end", help="With --open, a final job that starts in both cases.")
+@click.option("--close", "closes", is_flag=True, help="Say that all members were sent, so that the batch can end.")
 @WAIT_OPTION
 @click.option("--cancel", "cancels", is_flag=True, help="Cancel its members, child batches and final messages.")
 @click.option("--members", "has_members", is_flag=True, help="List the members and their results instead.")
@@ -31,20 +43,33 @@ def batch_command(
     after: str | None,
     limit: int | None,
     *,
+    opens: bool,
+    closes: bool,
     cancels: bool,
     has_members: bool,
+    **finals: Sequence[tuple[str, str]],
 ) -> None:
     """Show the batch NAME, or wait for its end. Without NAME, list the pending batches, longest idle first.
+
+    To fill a batch, run --open, then `send --batch` for each member, and then --close. Each step can be repeated.
 
     The exit code is 5 if the batch is unknown, or had ended before --cancel. With --wait, it is 3 if the batch has
     not ended in time, and 1 if it has failed or someone else has cancelled it.
     """
     has_members = has_members or only is not None or after is not None
+    if any(finals.values()) and not opens:
+        raise click.UsageError("A batch gets its final jobs when it is created. Add --open.")
+    if cancels and (opens or closes):
+        raise click.UsageError("--cancel cannot be combined with --open or --close.")
     if name is None:
-        if wait is not None or cancels or has_members:
+        if wait is not None or opens or closes or cancels or has_members:
             raise click.UsageError("Give the NAME of a batch. The list of all batches takes only --limit.")
         _list_pending(cluster, limit)
         return
+    if opens:
+        _open(cluster, name, finals)
+    if closes:
+        _check_not_cancelled(name, cluster.ask("queue.batch.close", name=name))
     if cancels:
         _cancel(cluster, name)
     status = _found(cluster.read("queue.batch", name=name, limit=0))
@@ -70,6 +95,23 @@ def _list_pending(cluster: Cluster, limit: int | None) -> None:
     cluster.print_response(response, lambda: print_table(("BATCH", "STATE", *map(str.upper, _COUNTS), "IDLE"), rows))
     if len(rows) == asked:
         (note if limit == asked else warn)(f"The list ends after {asked:,} batches. There may be more.")
+
+
+def _open(cluster: Cluster, name: str, finals: Mapping[str, Sequence[tuple[str, str]]]) -> None:
+    final = [
+        {"when": when, "queue": queue, "payload": value_of(value), "keep": _KEEP_SECONDS}
+        for option, when in _WHEN.items()
+        for queue, value in finals[option]
+    ]
+    response = cluster.ask("queue.batch.open", name=name, final=final)
+    _check_not_cancelled(name, response)
+    if response.get("duplicate"):
+        warn(f"The batch `{name}` already exists. Its final jobs stay as they are.")
+
+
+def _check_not_cancelled(name: str, response: Status) -> None:
+    if response.get("state") in ("cancelling", "cancelled"):
+        raise Conflict(f"The batch `{name}` was cancelled.", response)
 
 
 def _cancel(cluster: Cluster, name: str) -> None:

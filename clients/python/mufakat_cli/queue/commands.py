@@ -412,14 +412,18 @@ def _check_hold(hold: str | None, delay: float | None) -> None:
 
 @command.command("ack")
 @click.argument("messages", metavar="MESSAGE...", nargs=-1, required=True)
+@click.option("--result", metavar="VALUE", help="The result of one job with a `keep`, in the form of `send`.")
 @with_cluster_and_json
-def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
+def ack_command(cluster: Cluster, messages: tuple[str, ...], result: str | None) -> None:
     """Acknowledge messages.
 
     MESSAGE is the ID:RECEIPT that `receive` printed. Exit code 5 means that a message was already acknowledged or
     requeued.
     """
-    response = cluster.ask("queue.ack", messages=[_delivery(each) for each in messages])
+    if result is not None and len(messages) > 1:
+        raise click.UsageError("--result belongs to one job. Give only one MESSAGE.")
+    fields = {} if result is None else {"result": value_of(result)}
+    response = cluster.ask("queue.ack", messages=[_delivery(each) | fields for each in messages])
     _check_delivered(messages, response)
     cluster.print_response(response, lambda: None)
 
