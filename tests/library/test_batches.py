@@ -1,6 +1,8 @@
 """Tests batches: their block, the keys of their members, and their results."""
 
 import asyncio
+import os
+import sys
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import count
@@ -321,3 +323,89 @@ async def test_fan_out_survives_a_crash_at_each_request(cluster, mk, has_effect)
 
     assert {"queue.batch.open", "queue.enq_batch", "queue.batch.close", "queue.ack"} <= {*crashed_at}
     assert len(pages) == crashed_at.count("queue.enq_batch")
+
+
+async def test_job_whose_batch_was_cancelled_is_not_retried(other, key):
+    uploads = other.queue(key)
+
+    @uploads.worker
+    async def split(pages: int) -> None:
+        async with other.batch() as batch:
+            await other.get_batch(batch.name).cancel()
+            await batch.send_many(other.queue(f"{key}-scans"), range(pages))
+
+    job = await uploads.submit(2)
+    async with concurrently(other.run()):
+        with pytest.raises(mufakat.JobFailed, match="was cancelled"):
+            await job.result(timeout=WITHIN_SECONDS)
+
+    assert ("dead", 1) == ((status := await job.status()).state, status.attempts)
+
+
+async def test_batch_stays_open_for_the_retry_of_a_requeued_job(other, key):
+    await other.queue(key).send(1)
+
+    with pytest.raises(Crash):
+        async with await other.queue(key).take() as message, other.batch() as batch:
+            await message.nack(0)
+            raise Crash
+
+    assert "open" == (await batch.status()).state
+
+
+@pytest.mark.parametrize("has_failed", [True, False])
+async def test_task_that_outlives_an_attempt_shares_the_batch_of_the_retry(other, key, has_failed):
+    """A task that outlives a successful job is on its own."""
+    uploads, scans, merges = (other.queue(f"{key}-{each}") for each in ("uploads", "scans", "merges"))
+    job, late = await uploads.submit(1), []
+
+    async def fan_out(*, is_late):
+        if is_late:
+            await job.result()
+        async with other.batch(then=merges.draft(0)) as batch:
+            await batch.send(scans, "page")
+        return batch.name
+
+    @uploads.worker
+    async def split(_: int) -> str:
+        if not late:
+            late.append(asyncio.create_task(fan_out(is_late=True)))
+            if has_failed:
+                raise Crash
+        return await fan_out(is_late=False)
+
+    async with concurrently(other.run()):
+        names = {await job.result(timeout=WITHIN_SECONDS), await late[0]}
+
+    batches = 1 if has_failed else 2
+    assert (batches,) * 3 == (len(names), (await scans.stats())["ready"], (await merges.stats())["waiting"])
+
+
+async def test_job_of_another_cluster_must_name_its_batch(other, node, nowhere, key):
+    """Two clusters give the same ids to different jobs."""
+    await other.queue(key).send(1)
+
+    async with await other.queue(key).take(), mufakat.connect(nowhere) as far, mufakat.connect(node) as near:
+        with pytest.raises(RuntimeError, match="another cluster"):
+            far.batch()
+        far.batch(name=key)
+        near.batch()
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows cannot fork")
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_forked_child_neither_loses_a_member_nor_ends_the_batch(node, key):
+    child = None
+    with mufakat.sync.connect(node) as mk:
+        try:
+            with mk.batch() as batch:
+                if not (child := os.fork()):
+                    batch.send(mk.queue(key), "child")
+                    os._exit(1)
+                assert 0 == os.waitpid(child, 0)[1]
+                batch.send(mk.queue(key), "parent")
+        finally:
+            if child == 0:
+                os._exit("forked child" not in str(sys.exception()))
+
+        assert ("running", 1) == ((status := batch.status()).state, status.members)

@@ -221,3 +221,19 @@ async def test_wait_and_progress_survive_the_loss_of_all_nodes(cluster, mk):
         await message.ack(result="done")
 
         assert ("done", "during the outage") == (await waiting, (await job.status()).progress)
+
+
+async def test_wait_for_the_job_of_another_queue_fails_at_once(other, key):
+    job = await other.queue(f"{key}-other").submit(1)
+
+    with pytest.raises(mufakat.JobNotFound, match="is not in the queue"):
+        await asyncio.wait_for(other.queue(key).job(job.id).result(), WITHIN_SECONDS)
+
+
+async def test_draft_is_no_result(other, key):
+    job = await other.queue(key).submit(1)
+
+    await (await other.queue(key).take()).ack(result=other.queue(key).draft(2))
+
+    with pytest.raises(mufakat.ResultMissing, match=r"ack\(then="):
+        await job.result()

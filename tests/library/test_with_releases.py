@@ -11,7 +11,7 @@ from click.testing import CliRunner
 import mufakat
 import mufakat.sync
 from mufakat_cli.commands import DATA
-from tests.helpers import WITHIN_SECONDS
+from tests.helpers import WITHIN_SECONDS, eventually
 from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, released_node
 
@@ -100,3 +100,32 @@ def test_schedule_stays_with_its_queue_at_a_released_node(old_node):
             assert CliRunner().invoke(DATA, f"queue {words} --nodes {old_node}").exit_code == 2
 
         assert [each.unschedule("nightly") for each in (reports, backups, backups)] == [False, True, False]
+
+
+def test_released_node_is_called_too_old_for_jobs_and_batches(old_node):
+    with mufakat.sync.connect(old_node) as mk:
+        queue = mk.queue("kept")
+        for call in (
+            lambda: queue.submit(1),
+            lambda: queue.send_many([1], keep=1),
+            lambda: queue.send(1, dedup_id="a", dedup="kept"),
+            lambda: queue.configure(keep=1),
+            lambda: mk.get_batch("a").send(queue, 1),
+            queue.job("1").status,
+            mk.batch().__enter__,
+        ):
+            with pytest.raises(mufakat.Refused, match="too old"):
+                call()
+
+
+async def test_refused_progress_is_reported_once(old_node, caplog):
+    async with mufakat.connect(old_node) as mk:
+        await mk.queue("progress").send(1)
+        async with await mk.queue("progress").take() as message:
+            message.progress(1)
+            await eventually(lambda: "too old" in caplog.text)
+            task = message._reports._task
+            message.progress(2)
+            await task
+
+    assert 1 == caplog.text.count("progress of a job")

@@ -8,15 +8,15 @@ from types import TracebackType
 from typing import Any, Literal, overload
 
 from ._client.base import ClientBase
-from ._consuming.message import handled_message
 from ._queueing.batch_names import MemberKeys, keys_for_adding, name_in, new_name
 from ._queueing.ends import ask_status, result_of, wait_ended
 from ._queueing.outbox import Outbox
 from ._queueing.sending import enqueue
 from ._runtime.awaiting import methods_must_be_awaited
-from ._values.arguments import seconds, several, several_payloads, text
+from ._values.arguments import seconds, several_payloads, text
 from ._values.conversion import check_type
 from ._values.forms import BATCH_MAX, from_stored
+from ._working.job_runner import calling_job
 from .errors import JobNotFound, MufakatError, Refused, ResultMissing
 from .jobs import Job, JobState
 from .messages import END_SECONDS, Draft, Message
@@ -174,7 +174,7 @@ class Batch:
     ) -> None:
         if not isinstance(queue, Queue):
             raise TypeError(f"`queue` is {queue!r}, but must be a result of this client's `queue(name)`.")
-        job, block = handled_message(), self._block
+        job, block = calling_job(), self._block
         outbox, keys = block or (Outbox(self._client), keys_for_adding(job, self.name))
         common = {"batch": self.name} if block else {"batch": self.name, **_added_by(job)}
         try:
@@ -310,15 +310,17 @@ class BatchBlock:
         keep: float | None,
     ) -> None:
         self._client = client
-        self._job = job = handled_message()
+        self._job = job = calling_job()
         keep = None if keep is None else seconds(keep, "keep", above=True)
         final = [_final_of(draft, when, keep) for when, given in finals.items() for draft in _drafts_in(given)]
         self._body: dict[str, Any] = {"final": final}
         if parent is not None:
             self._body["parent"] = parent.name if isinstance(parent, Batch) else text(parent, "parent")
             self._body |= _added_by(job)
-        if name is None:
-            name = name_in(job) if job else new_name(final[0]["queue"] if final else self._body.get("parent", "jobs"))
+        if name is None and job is not None:
+            name = name_in(job, client)
+        elif name is None:
+            name = new_name(final[0]["queue"] if final else self._body.get("parent", "jobs"))
         self._batch = Batch(client, name, keep)
         self._is_used = False
 
@@ -342,6 +344,8 @@ class BatchBlock:
     ) -> None:
         assert self._batch._block is not None, "`__aenter__` was called"
         (outbox, _), self._batch._block = self._batch._block, None
+        if outbox.is_inherited:
+            return
         is_closed = False
         try:
             if error is None:
@@ -358,14 +362,14 @@ class BatchBlock:
 
     async def _give_up(self) -> None:
         """The retry of a job continues its batch. A batch that existed may belong to another process."""
-        if self._batch.is_new and (self._job is None or self._job.has_ended):
+        if self._batch.is_new and self._job is None:
             cancelling = self._client.calls.ask_until_answered("queue.batch.cancel", {"name": self._batch.name})
             await self._client.see_through(cancelling, END_SECONDS)
 
 
 def current_batch(client: ClientBase) -> Batch:
     """See `Client.current_batch`."""
-    job = handled_message()
+    job = calling_job()
     if job is None or job.batch is None:
         raise RuntimeError("`current_batch` works only in a job that is a member or a final job of a batch.")
     return Batch(client, job.batch, job.keep)
@@ -377,7 +381,7 @@ def _added_by(job: Message[Any] | None) -> dict[str, Any]:
 
 
 def _drafts_in(given: Finals) -> list[Draft]:
-    drafts = [*several(given, "then")] if isinstance(given, Iterable) else [given]
+    drafts = [*given] if isinstance(given, Iterable) else [given]
     for each in drafts:
         if not isinstance(each, Draft):
             raise TypeError(f"A final job is a {type(each).__name__}, but must be `queue.draft(payload)`.")

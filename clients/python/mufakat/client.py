@@ -239,7 +239,7 @@ class Client(ClientBase):
 
         Raises:
             Refused: the batch exists, and was cancelled (`reason` is `batch_cancelled`).
-            RuntimeError: a job opens batches without a `name` in several tasks or threads.
+            RuntimeError: a job opens batches without a `name` in several tasks or threads, or in another cluster.
             ValueError: a final job has a `delay`, an `at` or a `dedup_id`.
         """
         return BatchBlock(self, {"succeeded": then, "failed": on_failure, "ended": on_end}, name, parent, keep)

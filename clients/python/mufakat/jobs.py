@@ -119,6 +119,9 @@ class Job:
         """
         check_type(type)
         subject = f"The job {self.id}"
+        if self._queue is not None:
+            # Do not wait for the job of another queue.
+            await self._ask(0.0)
         return result_of(await wait_ended(self._ask, timeout, subject), type, subject)
 
     async def cancel(self) -> bool:

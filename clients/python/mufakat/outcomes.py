@@ -4,7 +4,7 @@
 |---|---|---|---|
 | returns | `succeeded` | is acknowledged | |
 | raises an error, or times out | `failed` | is retried after a backoff, or is dead after the last attempt | yes |
-| raises `Reject` | `rejected` | is a dead letter | |
+| raises `Reject`, or adds to a cancelled batch | `rejected` | is a dead letter | |
 | raises `Snooze` | `snoozed` | returns after the delay | no |
 | raises `Hold` | `held` | returns after the delay, during which its group or queue waits too | no |
 | outlasts a drain | `interrupted` | returns at once | no |
@@ -18,6 +18,7 @@ from typing import Literal
 
 from ._runtime.tasks import is_failure
 from ._values.arguments import seconds as _seconds
+from .errors import Refused
 from .holds import HOLD_SECONDS_MAX, Hold, Scope
 
 Kind = Literal["succeeded", "failed", "rejected", "snoozed", "held", "interrupted", "stopped", "lost"]
@@ -89,14 +90,23 @@ def outcome_of(error: BaseException, *, is_interrupted: bool = False) -> Outcome
     snoozes = [each for each in errors if isinstance(each, Snooze) and hasattr(each, "seconds")]
     hold = max(holds, key=_duration, default=None)
     seconds, scope = (hold.seconds, hold.scope) if hold else (0.0, None)
-    if reject := next((each for each in errors if isinstance(each, Reject)), None):
-        return Outcome("rejected", error, _text_of(getattr(reject, "reason", reject)), seconds, scope)
+    if reject := next((each for each in errors if _is_final(each)), None):
+        return Outcome("rejected", error, _rejection_of(reject), seconds, scope)
     if hold:
         return Outcome("held", error, reason_of(hold), seconds, scope)
     if len(snoozes) == len(errors):
         return Outcome("snoozed", error, None, max(map(_duration, snoozes)))
     # A cancelled job may turn its cancellation into any error.
     return Outcome("interrupted", error) if is_interrupted else Outcome("failed", error, reason_of(error))
+
+
+def _is_final(error: BaseException) -> bool:
+    """A cancelled batch stays so, and would refuse each retry."""
+    return isinstance(error, Reject) or (isinstance(error, Refused) and error.reason == "batch_cancelled")
+
+
+def _rejection_of(error: BaseException) -> str:
+    return _text_of(getattr(error, "reason", error) if isinstance(error, Reject) else error)
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:

@@ -28,6 +28,7 @@ from ..errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, erro
 from .blocking_pool import FirstAttempt
 from .link import ANSWER_SECONDS, Answer, NodeLost, Undo, Unreachable
 from .nodes import Connection, Link, Nodes
+from .old_sentences import lacks_jobs
 from .websocket import WebSocketLink
 
 #: An attempt's own timeout ends this long after the deadline of its call, because only a cancelled attempt is undone.
@@ -337,6 +338,8 @@ class Calls:
             # stay unreachable, the call ends with this error.
             known = ", ".join(site[group])
             return FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({known})."), is_redirect=True)
+        if lacks_jobs(operation, body.get("reason", ""), body.get("detail", "")):
+            body = {**body, "detail": "This node is too old for job status and batches. Upgrade the cluster."}
         raise error_of(body)
 
 

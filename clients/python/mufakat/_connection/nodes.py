@@ -92,6 +92,8 @@ class Nodes:
         learned: Mapping[str, str | None] | None = None,
     ) -> None:
         self._nodes = {address: Node(address, is_given=True) for address in addresses}
+        #: The addresses that the user has listed. Any thread may read them.
+        self.given: frozenset[str] = frozenset(self._nodes)
         self._nodes |= {address: Node(address, cluster=id) for address, id in (learned or {}).items()}
         self._headers = headers
         self._parse_float = parse_float
@@ -331,9 +333,8 @@ class Nodes:
         if node.link is None or not node.link.is_open:
             try:
                 link = await self._open_link(node.address)
-                given = [each.address for each in self._nodes.values() if each.is_given]
                 expected = None if node.is_given else node.cluster
-                await check_cluster(self._connector, self._headers, link, expected, given)
+                await check_cluster(self._connector, self._headers, link, expected, self.given)
             except Unreachable:
                 node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
                 raise

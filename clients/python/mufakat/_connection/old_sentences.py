@@ -71,3 +71,14 @@ def step_down_term(text: str) -> int:
 def is_unknown_field(field: str, detail: str) -> bool:
     """Returns True if an error's `detail` is the response to a field that is newer than 0.5.0."""
     return detail.startswith(f"There is no field `{field}`")
+
+
+def lacks_jobs(operation: str, reason: str, detail: str) -> bool:
+    """Returns True if an error shows that the node has no job status and no batches."""
+    if reason == "no_such_route":
+        return operation.startswith(("queue.job", "queue.batch"))
+    if operation not in ("queue.push", "queue.enq_batch", "queue.config", "queue.extend", "queue.ack"):
+        return False
+    return bool(
+        re.match(r"There is no field `(\S+\.)?(keep|batch|member|progress|result)`|.*cannot be 'kept'", detail)
+    )

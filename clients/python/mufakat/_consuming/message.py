@@ -214,8 +214,13 @@ class Message[Payload]:
         """
         self.check_awaited()
         drafts = [*map(_body_of, several(then, "then"))]
-        fields = result_fields(self.id, result) if self.keep else {}
+        fields = self._result_fields(result) if self.keep else {}
         return await self._end("queue.ack", {**fields, "then": drafts} if drafts else fields)
+
+    def _result_fields(self, result: Any) -> dict[str, Any]:
+        if isinstance(result, Draft):
+            return missing_fields(self.id, "it is a draft, which was not sent; pass it to `ack(then=[...])`")
+        return result_fields(self.id, result)
 
     def progress(self, value: Any) -> None:
         """Reports how far the job is, for `Job.status`. It returns at once, and any thread may call it.
@@ -495,7 +500,7 @@ class Message[Payload]:
         is_prevented = self._settling is not None and bool(self._settling.obstacle)
         has_dropped = self._await_check is not None and self._await_check.has_unstarted
         if self.has_succeeded and not is_prevented and not has_dropped:
-            await _settle(calls.ask, "queue.ack", {**self._named, **result_fields(self.id, self._returned)})
+            await _settle(calls.ask, "queue.ack", {**self._named, **self._result_fields(self._returned)})
         else:
             started = {} if self.stage == "buffered" else {"interrupted": True}
             await _settle(calls.ask, "queue.nack", {**self._named, "unseen": True, "delay": delay, **started})

@@ -57,6 +57,9 @@ class ProgressReports:
                 await send(self._latest)
             except Refused as error:
                 logger.warning("the progress of a job was not stored: %s", error)
+                # Later reports would be refused too. While this is set, none of them starts a task.
+                self._is_due = True
+                return
             except MufakatError:
                 self._is_due = True
             await asyncio.sleep(PAUSE_SECONDS)

@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from .._client.base import ClientBase
 from .._values.conversion import SCALARS
 from .._values.encoding import encode, is_model
 from .._values.fields import fields_of
@@ -76,8 +77,13 @@ class _Attempt:
 _attempts: WeakKeyDictionary[Message[Any], _Attempt] = WeakKeyDictionary()
 
 
-def name_in(job: Message[Any]) -> str:
-    """Returns the name of the job's next batch. Raises `RuntimeError` if that name would depend on timing."""
+def name_in(job: Message[Any], client: ClientBase) -> str:
+    """Returns the name of the job's next batch. Raises `RuntimeError` if it could belong to another batch."""
+    if client.unbound_calls.nodes.given.isdisjoint(job._consumer.client.unbound_calls.nodes.given):
+        raise RuntimeError(
+            "This job may come from another cluster than its batch, because their clients share no address. Ids "
+            "repeat across clusters, so give the batch a `name` that is unique and the same in every attempt."
+        )
     attempt = _attempts.setdefault(job, _Attempt())
     opener = asyncio.current_task() if asyncio._get_running_loop() else current_thread()
     if attempt.opener not in (None, opener):

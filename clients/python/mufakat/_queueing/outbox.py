@@ -6,6 +6,7 @@ and a member waits for at most one request.
 
 import asyncio
 import logging
+import os
 from collections import deque
 from collections.abc import Mapping
 from typing import Any
@@ -32,6 +33,12 @@ class Outbox:
         self._waiting_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self._error: Exception | None = None
+        self._process = os.getpid()
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child. The parent would not wait for the messages of that child."""
+        return self._process != os.getpid()
 
     async def put(self, body: Mapping[str, Any]) -> None:
         """Waits only if the unsent messages fill a request."""
@@ -47,6 +54,7 @@ class Outbox:
 
     async def flush(self) -> None:
         """Waits until all messages are stored. A cancellation ends only the wait."""
+        self._check()
         while self._task is not None and not self._task.done():
             await asyncio.wait({self._task})
         self._check()
@@ -57,6 +65,8 @@ class Outbox:
             self._task.cancel()
 
     def _check(self) -> None:
+        if self.is_inherited:
+            raise RuntimeError("A forked child cannot use this block. Send to `get_batch(name)`, with a `member`.")
         if self._error is not None:
             raise self._error
         if self._task is not None and self._task.cancelled():

@@ -8,11 +8,12 @@ from typing import Any
 
 from .._client.base import ClientBase
 from .._client.hooks import around_job
+from .._consuming.message import handled_message
 from .._runtime.tasks import is_failure
 from .._runtime.threads import LoopPortal, Threads
 from ..holds import Hold
 from ..messages import END_SECONDS, Message
-from ..outcomes import Reject, Snooze, outcome_of
+from ..outcomes import SUCCEEDED, Reject, Snooze, outcome_of
 from .handler import Handler
 from .loop_watch import LoopWatch
 
@@ -39,6 +40,14 @@ def current_job() -> tuple[Message[Any], LoopPortal]:
     if job is None:
         raise RuntimeError("`current_message` works only while a worker calls its function.")
     return job
+
+
+def calling_job() -> Message[Any] | None:
+    """Like `handled_message`. A task or thread that outlives a failed attempt also counts, because a retry repeats
+    its work."""
+    if (message := handled_message()) is not None or (job := _current.get(None)) is None:
+        return message
+    return None if job[0].outcome is SUCCEEDED else job[0]
 
 
 class JobRunner:
