@@ -206,8 +206,9 @@ GROWTH_SINCE = 24
 #: Queue: a queue may take only its share of each limit for all messages, and a reason that does not fit is shortened.
 SHARES_SINCE = 24
 
-# Version 25. Queue: `OpenBatch`, `CloseBatch`, `CancelBatch`, `Configure.keep_ms`, `Extend.progress`; `tracking` of
-# `Enqueue`, `EnqueueBatch` and `AckThen`; `returned` of `Ack`, `AckBatch` and `AckThen`.
+# Version 25. Queue: `OpenBatch`, `CloseBatch`, `CancelBatch`, `Configure.keep_ms`, `Extend.progress`,
+# `Cancel.is_done`; `tracking` of `Enqueue`, `EnqueueBatch` and `AckThen`; `returned` of `Ack`, `AckBatch` and
+# `AckThen`.
 #: Queue: a forwarded dead letter keeps its reason, its delivery reports it, and a redrive by id sends it back.
 JOBS_SINCE = 25
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from mufakat_server.services.base.api.answers import check
+from mufakat_server.services.base.replicated.versions import JOBS_SINCE
 from mufakat_server.services.queue.replica import store_of
 from mufakat_server.services.queue.replicated.indexes.queue import Queue
 from mufakat_server.services.queue.replicated.life_cycle.arrivals import FIFO
@@ -85,7 +86,7 @@ async def _delete(call: SqsCall, queue: Queue, handles: Sequence[Handle]) -> lis
             for handle, result in zip(handles, batch["results"], strict=True)
         ]
     # The ack fails if the visibility timeout has expired. A standard queue still lets the consumer delete the
-    # message, unless it was delivered again (then it has a new receipt). `Cancel` removes it without an ack.
+    # message, unless it was delivered again (then it has a new receipt).
     late = tuple(
         each.message_id
         for each in handles
@@ -94,7 +95,7 @@ async def _delete(call: SqsCall, queue: Queue, handles: Sequence[Handle]) -> lis
         and message.receipt == int(each.receipt)
     )
     if late:
-        check(await call.replicate_without_key(Cancel(late)))
+        check(await call.replicate_without_key(Cancel(late, is_done=call.node().machine.version >= JOBS_SINCE)))
     return [False] * len(handles)
 
 

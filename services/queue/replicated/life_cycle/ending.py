@@ -173,12 +173,12 @@ class Finisher:
 
     def cancel(self, context: ApplyContext, command: commands.Cancel) -> CancelResult:
         context.spend(len(command.msg_ids))
-        states = [(each, self._cancel_one(each, command.queue)) for each in command.msg_ids]
+        states = [(each, self._cancel_one(each, command)) for each in command.msg_ids]
         return {"ok": True, "results": [{"msg_id": str(each), "state": state} for each, state in states]}
 
-    def _cancel_one(self, message_id: int, name: str) -> CancelledState:
-        """Cancels one message and returns the `state` for the response. For `name`, see `Cancel.queue`."""
-        message = self._store.messages.get(message_id)
+    def _cancel_one(self, message_id: int, command: commands.Cancel) -> CancelledState:
+        """Cancels one message and returns the `state` for the response."""
+        message, name = self._store.messages.get(message_id), command.queue
         if message is None or name not in ("", message.queue) or self._store.is_leftover(message_id, message):
             return "not_found"
         queue = self._store.queues[message.queue]
@@ -187,5 +187,8 @@ class Finisher:
             return "not_found"
         if message.state == DEAD:
             return "dead" if name else "not_found"
-        transitions.cancel(self._store, queue, message_id, message)
+        if command.is_done and message.state != IN_FLIGHT:
+            self._store.remove(queue, message_id, message, "acknowledged")
+        else:
+            transitions.cancel(self._store, queue, message_id, message)
         return "in_flight" if message.state == IN_FLIGHT else "cancelled"

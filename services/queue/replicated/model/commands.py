@@ -345,10 +345,12 @@ class Cancel(Command[CancelResult], frozen=True):
     OP = "cancel"
     DESCRIPTION = Description("queue.cancel", "msg_ids", numbered("message"))
     SINCE = 7
-    FIELDS_SINCE: ClassVar = {"queue": 22}
+    FIELDS_SINCE: ClassVar = {"queue": 22, "is_done": 25}
     msg_ids: tuple[int, ...]
     #: If not empty, a message of another queue is "not_found", and a dead letter of this queue is "dead".
     queue: str = ""
+    #: True for the late delete of an SQS consumer. A message that is not in flight then counts as acknowledged.
+    is_done: bool = False
 
 
 class Configure(Command[CommandResult], frozen=True):

@@ -9,7 +9,8 @@ from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.protocols.sqs import deliveries
 from mufakat_server.services.queue.local import consuming
 from mufakat_server.services.queue.local.parts import local_queues
-from mufakat_server.services.queue.replicated.model.commands import Dequeue, EnqueueBatch, Receive
+from mufakat_server.services.queue.replicated.model.commands import Configure, Dequeue, EnqueueBatch, Receive
+from mufakat_server.services.queue.replicated.model.messages import DONE
 from tests.helpers import eventually
 from tests.services.protocols.sqs.documented.queues import redrive
 from tests.services.protocols.sqs.server import code_of
@@ -99,6 +100,18 @@ async def test_late_fifo_delete_keeps_the_message(sqs):
 
     assert await code_of(late) == "InvalidParameterValue"
     assert await sqs.bodies(url) == ["a1"]
+
+
+async def test_late_delete_in_a_standard_queue_makes_the_job_done(sqs):
+    url = await sqs.queue()
+    sqs.node.log.apply(Configure("jobs", keep_ms=60_000))
+    await sqs.send_message(QueueUrl=url, MessageBody="a")
+    (message,) = await sqs.received(url)
+    await sqs.give_back(url, message)
+
+    await sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+
+    assert [each.state for _, each in sqs.node.machine.inner.store.messages.items()] == [DONE]
 
 
 async def test_fifo_delete_of_a_dead_letter_fails(sqs):
