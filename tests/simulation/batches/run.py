@@ -50,8 +50,13 @@ def state_hashes(world: World) -> set[tuple[int, str]]:
             told = await response.json()
             return told["applied_index"], told["hash"]
 
-    until_caught_up(world)
-    return {world.run(read(each)) for each in world.nodes}
+    # An entry may commit between two reads, and only hashes of the same index can be compared.
+    for _ in range(10):
+        until_caught_up(world)
+        found = {world.run(read(each)) for each in world.nodes}
+        if len({index for index, _ in found}) == 1:
+            return found
+    raise AssertionError("the log keeps growing")
 
 
 def run_seed(seed: int) -> Counter[str]:

@@ -6,7 +6,7 @@ from ..indexes.queue import Queue
 from ..model.details import NO_DETAILS
 from ..model.jobs import NO_JOB
 from ..model.limits import JOB_OVERHEAD_BYTES
-from ..model.messages import BURIED, CANCELLED, DEAD, DONE, EXPIRED, PURGED, SKIPPED, Exit, Message
+from ..model.messages import BURIED, CANCELLED, DEAD, DONE, EXPIRED, PURGED, SKIPPED, WAITING, Exit, Message
 
 #: The key of a result is this number plus the id of its job. No message id gets that high.
 RESULT_KEY = 1 << 62
@@ -30,8 +30,8 @@ def carried_bytes(queue: Queue, message: Message) -> int:
 
 def last_outcome(message: Message, way_out: Exit) -> int:
     """Returns the outcome (`Message.outcome`) of a job whose message leaves."""
-    if message.is_record or message.outcome == DEAD:
-        return message.outcome
+    if (outcome := message.outcome) == DEAD or outcome > WAITING:
+        return outcome
     return CANCELLED if message.is_cancelled else _OUTCOMES[way_out]
 
 

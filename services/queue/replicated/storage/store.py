@@ -211,11 +211,12 @@ class QueueStore:
 
     def add_result(self, queue: Queue | None, message_id: int, payload: bytes | PayloadRef) -> None:
         """Stores the result of a record, which must have none. `queue` is None for a leftover."""
-        self.results.put(RESULT_KEY + message_id, result := new_message("", 0, payload, 0, 0, 0))
-        self._count_result(queue, result, 1)
+        self.results.put(RESULT_KEY + message_id, Message("", payload, 0, 0, 0, READY, 0, 0, 0))
+        self._count_result(queue, len(payload), 1)
 
-    def _count_result(self, queue: Queue | None, result: Message, change: int) -> None:
-        size, large_bytes = change * result.counted_bytes, change * result.large_bytes
+    def _count_result(self, queue: Queue | None, length: int, change: int) -> None:
+        size = change * (MESSAGE_OVERHEAD_BYTES + length)
+        large_bytes = change * length if length >= LARGE_PAYLOAD_BYTES else 0
         self.count_bytes(queue, size, large_bytes, 0)
         if queue is not None:
             queue.record_bytes += size
@@ -453,7 +454,7 @@ class QueueStore:
             self._count_record(queue, message_id, message, -1)
         if (result := self.results.get(RESULT_KEY + message_id)) is not None:
             self.results.remove(RESULT_KEY + message_id)
-            self._count_result(queue, result, -1)
+            self._count_result(queue, len(result.payload), -1)
         if job.is_popped and self.time_ms - message.since_ms < KEEP_MS:
             self.popped.keep(message_id, message.payload, self.time_ms, self.limits.in_force)
         return False
