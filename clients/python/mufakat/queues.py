@@ -309,10 +309,12 @@ class Queue[Carried = Any](Receiving[Carried], Administering, Scheduling[Carried
         headers: Mapping[str, Any] | None = None,
         keep: float = KEEP_SECONDS,
     ) -> Job:
-        """Like `send`, but the job is remembered after its end, by default for an hour. Returns its `Job`::
+        """Like `send`, but the job is remembered after its end, by default for an hour.
 
-        job = await reports.submit(Report(year=2026))
-        print(await job.result(timeout=30))
+        It returns a `Job`::
+
+            job = await reports.submit(Report(year=2026))
+            print(await job.result(timeout=30))
         """
         return Job(
             self.client,

@@ -103,11 +103,7 @@ def _check_query(body: JobQuery, name_bytes_max: int) -> None:
 def _find(call: Call[QueueMachine], store: QueueStore, message_id: int) -> Message | None:
     """Raises `ApiError` (403) if the job is in a queue that the client may not use. It may move during a wait."""
     message = jobs.find(store, message_id)
-    if (
-        message is None
-        or call.token is None
-        or any(each.startswith(call.prefixes) for each in jobs.queues_of(message))
-    ):
+    if message is None or call.token is None or jobs.is_visible(message, call.prefixes):
         return message
     raise out_of_bounds(call.token, f"the message {message_id}")
 

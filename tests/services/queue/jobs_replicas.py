@@ -296,7 +296,7 @@ def _items(table: TextDict[int]) -> dict[str, int]:
 
 
 def _derived(log: Log) -> dict[str, Any]:
-    """Returns what a restore computes anew."""
+    """Returns the derived fields. Snapshots omit them, and a restore recomputes them."""
     store = log.machine.inner.store
     table, every = store.batches, filter(None, map(store.batches.get, range(store.batches.last_id + 1)))
     return {

@@ -39,7 +39,7 @@ BUGS = (
     ),
     Bug(
         "reasons_are_never_shortened",
-        f"{_QUEUE}.admission.shares:fit_text",
+        f"{_QUEUE}.admission.shares:fit_reason",
         "if growth <= 0 or growth <= min(_growth_in_shares(store, queue)):",
         "if True:",
         group="queue",

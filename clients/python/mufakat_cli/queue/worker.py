@@ -260,7 +260,8 @@ class Worker:
 
 @asynccontextmanager
 async def _captured(threads: Threads) -> AsyncIterator[tuple[int, bytearray]]:
-    """Yields the writing end of a pipe, and the start of what it has received. All of it goes to standard output."""
+    """Yields the writing end of a pipe, and a buffer. A thread copies the pipe to standard output, and keeps the
+    first bytes in the buffer."""
     output = bytearray()
     (pipe, writer), (ended, running) = os.pipe(), os.pipe()
     os.set_blocking(pipe, False)

@@ -141,18 +141,13 @@ def fit_reason(store: QueueStore, queue: Queue, message: Message, reason: str) -
         return reason
     details = message.details or NO_DETAILS
     failure = details.failure
-    if failure is None or (store.version >= JOBS_SINCE and message.is_forwarded and details.cause is None):
-        # The first reason of a forwarded dead letter stays, as its `cause`.
-        return fit_text(store, queue, reason)
-    return fit_text(store, queue, reason, text_bytes(failure.reason))
-
-
-def fit_text(store: QueueStore, queue: Queue, text: str, replaced_bytes: int = 0) -> str:
-    """Returns a text for a message of the queue, or its beginning if the queue has no space for it."""
-    growth = text_bytes(text) - max(SHORT_REASON_BYTES, replaced_bytes)
+    # The first reason of a forwarded dead letter is not replaced. It stays as its `cause`.
+    stays = store.version >= JOBS_SINCE and message.is_forwarded and details.cause is None
+    replaced_bytes = 0 if failure is None or stays else text_bytes(failure.reason)
+    growth = text_bytes(reason) - max(SHORT_REASON_BYTES, replaced_bytes)
     if growth <= 0 or growth <= min(_growth_in_shares(store, queue)):
-        return text
-    return shortened(text)
+        return reason
+    return shortened(reason)
 
 
 def shortened(text: str) -> str:

@@ -110,7 +110,7 @@ def member_at(store: QueueStore, batch: Batch, place: int, prefixes: tuple[str, 
         return MemberRow(member=key, state=_CHILD_STATES[batch.outcomes[place]])
     row = MemberRow(member=key, state=_job_state(store, batch, place), msg_id=str(message_id))
     message = jobs.find(store, message_id)
-    if message is not None and any(each.startswith(prefixes) for each in jobs.queues_of(message)):
+    if message is not None and jobs.is_visible(message, prefixes):
         row.queue, row.failed = jobs.queues_of(message)[0], jobs.last_failure(message, now_ms)
         row.result_missing = (message.job and message.job.no_result) or UNSET
     return row

@@ -1,6 +1,6 @@
 """Describes a job. `now_ms` is cluster time, and `wall_ms` the wall clock of this node."""
 
-from typing import Literal
+from typing import Literal, get_args
 
 from msgspec import UNSET, Raw, Struct, UnsetType
 
@@ -18,10 +18,8 @@ from .queries import failed_of, seconds_since
 JobState = Literal[
     "ready", "delayed", "in_flight", "dead", "waiting", "done", "cancelled", "expired", "purged", "skipped"
 ]
-#: Indexed by `State`, and by `Message.outcome`.
-JOB_STATES: tuple[JobState, ...] = (
-    "ready", "delayed", "in_flight", "dead", "waiting", "done", "cancelled", "expired", "purged", "skipped",
-)  # fmt: skip
+#: Indexed by `State`, and by `Message.outcome`. So keep the order of `JobState`.
+JOB_STATES: tuple[JobState, ...] = get_args(JobState)
 
 
 class JobStatus(Struct, kw_only=True):
@@ -78,6 +76,11 @@ def queues_of(message: Message) -> tuple[str, ...]:
     """Returns the queues whose users may see the job. The first is the one that its status names."""
     source = (message.details or NO_DETAILS).source
     return (source, message.queue) if message.is_forwarded else (message.queue,)
+
+
+def is_visible(message: Message, prefixes: tuple[str, ...]) -> bool:
+    """Returns True if a token with these prefixes may see the job's status and result."""
+    return any(each.startswith(prefixes) for each in queues_of(message))
 
 
 def result_of(store: QueueStore, message_id: int) -> bytes | PayloadRef:

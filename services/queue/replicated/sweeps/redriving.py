@@ -34,11 +34,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive, last_sta
     skipped = 0
     for message_id in list(islice(takewhile(before_id.__gt__, ids), step_size(context) // store.removal_cost)):
         dead = store.messages[message_id]
-        if (
-            dead.serial(message_id) >= before_id
-            or dead.is_stamped_after(last_stamp)
-            or store.is_purged(message_id, dead)
-        ):
+        if not is_affected(message_id, dead, before_id, last_stamp) or store.is_purged(message_id, dead):
             skipped, after_id = skipped + 1, message_id
             continue
         if limit := _requeue(store, context, queue, message_id, dead, queue):
