@@ -22,7 +22,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 25
+KNOWN = 26
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -211,6 +211,8 @@ SHARES_SINCE = 24
 # `AckThen`.
 #: Queue: a forwarded dead letter keeps its reason, its delivery reports it, and a redrive by id sends it back.
 JOBS_SINCE = 25
+
+# Version 26. Queue: `Extend.interrupted`.
 
 
 class UnknownCommand(ValueError):

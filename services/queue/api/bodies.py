@@ -333,6 +333,9 @@ class ExtendBody(Struct, forbid_unknown_fields=True):
     last_attempt: Annotated[bool | None, Meta(description="if true, a timeout makes the message a dead letter")] = (
         None
     )
+    interrupted: Annotated[
+        bool, Meta(description="the consumer exits; only the timeout ends this delivery, and uses no attempt")
+    ] = False
     progress: Progress = field(default_factory=Raw)
     queue: Raw = field(default_factory=Raw)
 
@@ -581,9 +584,8 @@ def _returned_of(request: AckBody | AckItem, value_bytes_max: int) -> Returned |
 
 def extend_of(body: ExtendBody) -> Extend:
     progress = plain_payload(body.progress, "progress", PROGRESS_BYTES_MAX) if body.progress else b""
-    return Extend(
-        message_id_of(body.msg_id), body.receipt, milliseconds(body.visibility), body.last_attempt, progress
-    )
+    message_id, visibility_ms = message_id_of(body.msg_id), milliseconds(body.visibility)
+    return Extend(message_id, body.receipt, visibility_ms, body.last_attempt, progress, body.interrupted)
 
 
 def nack_of(body: NackBody) -> Nack:

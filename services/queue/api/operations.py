@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, Raw
 from msgspec.structs import asdict
 
+from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import check_name
 from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
@@ -29,7 +30,7 @@ from mufakat_server.services.base.replicated.command import Command, CommandResu
 
 from .. import GROUP
 from ..local.consuming import can_send, consume, count_deliveries, dequeue_of, undo_of
-from ..local.growth import check_declaration, fit_progress, fit_reason, fit_results
+from ..local.growth import check_declaration, fit_progress, fit_reason, fit_results, supports
 from ..local.retention import configure_audited, preview
 from ..local.sending import send
 from ..local.subscribing import DeliveryCommand, attach_delivery, subscribe, update_unacked
@@ -311,9 +312,12 @@ async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | N
 async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended | NotExtended | NotKept:
     """Extend the time to process a message, until `visibility` seconds from now.
 
-    The request fails if the message was cancelled.
+    The request fails if the message was cancelled. With `interrupted`, it gets 400 until all nodes support that.
     """
     command = bodies.extend_of(body)
+    if command.interrupted and not await supports(call, commands.Extend.FIELDS_SINCE["interrupted"]):
+        # An older node responds with 400 too. After a 503, an exiting consumer would spend its time on retries.
+        raise bad_request("Some nodes do not support the field `interrupted` yet; use `nack` with a `delay`.")
     result = await _tracked(call, await fit_progress(call, command), command)
     if body.consumed:
         attach_delivery(call, command)

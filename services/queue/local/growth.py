@@ -37,7 +37,7 @@ def fit_reason(call: Call[QueueMachine], command: Nack | Reject) -> Nack | Rejec
 
 async def fit_progress(call: Call[QueueMachine], command: Extend) -> Extend:
     """Returns the command without its progress if the nodes lack space for it, or do not all support it."""
-    if command.progress and (not await _supports_jobs(call) or _lacks_space(call, command.msg_id)):
+    if command.progress and (not await supports(call, JOBS_SINCE) or _lacks_space(call, command.msg_id)):
         return replace(command, progress=b"")
     return command
 
@@ -46,18 +46,19 @@ async def fit_results[AckT: Ack | AckBatch | AckThen](call: Call[QueueMachine], 
     """Like `fit_progress`. A missing result leaves its cause. Before `JOBS_SINCE`, no job can have a record."""
     if not command.returned:
         return command
-    is_supported = await _supports_jobs(call)
+    is_supported = await supports(call, JOBS_SINCE)
     if isinstance(command, AckBatch):
         pairs = zip(command.messages, command.returned, strict=True) if is_supported else ()
         return replace(command, returned=tuple([_fit(call, named[0], each) for named, each in pairs]))
     return replace(command, returned=_fit(call, command.msg_id, command.returned) if is_supported else None)
 
 
-async def _supports_jobs(call: Call[QueueMachine]) -> bool:
-    if call.node().machine.version < JOBS_SINCE:
-        # This replica may have missed the new version, and the send of a job with a `keep`.
+async def supports(call: Call[QueueMachine], version: int) -> bool:
+    """Returns True if the group has reached this log version."""
+    if call.node().machine.version < version:
+        # This replica may have missed the new version.
         await call.linearizable()
-    return call.node().machine.version >= JOBS_SINCE
+    return call.node().machine.version >= version
 
 
 def _fit(call: Call[QueueMachine], message_id: int, returned: Returned | None) -> Returned | None:

@@ -61,7 +61,7 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
     if kind < 0.93:
         return commands.ChangeDelay(queue, rng.choice(DELAYS_MS), rng.choice((0, *DELAYS_MS)))
     if kind < 0.95:
-        return commands.Extend(message_id, named, rng.choice((100, 2000, 9000)))
+        return commands.Extend(message_id, named, rng.choice((100, 2000, 9000)), interrupted=next_id % 2 == 0)
     if kind < 0.965:
         return commands.Reject(message_id, named, rng.choice(REASONS))
     if kind < 0.975:

@@ -45,7 +45,9 @@ class ReferenceQueues:
         if not due:
             return False
         message = self._take_turn(due, served)
-        if message["state"] == "in_flight":
+        if message["state"] == "in_flight" and message.get("interrupted") == message["receipt"]:
+            self.on_nack(now_ms, commands.Nack(message["id"], unseen=True, interrupted=True))
+        elif message["state"] == "in_flight":
             self._give_back(now_ms, message, is_answered=False, is_late=True)
         elif message["state"] == "delayed" and not message["date"] and message["due"] <= now_ms:
             self._end_delay(now_ms, message)
@@ -314,7 +316,10 @@ class ReferenceQueues:
 
     def on_give_back(self, now_ms: int, command: commands.GiveBack) -> dict[str, Any]:
         for delivery in command.deliveries:
-            self.on_nack(now_ms, commands.Nack(*delivery, unseen=not command.seen), is_answered=False)
+            nack = commands.Nack(*delivery, unseen=not command.seen)
+            message, refusal = self._current(nack)
+            if not refusal and message.get("interrupted") != message["receipt"]:
+                self.on_nack(now_ms, nack, is_answered=False)
         return {"ok": True}
 
     def on_extend(self, now_ms: int, command: commands.Extend) -> dict[str, Any]:
@@ -323,6 +328,8 @@ class ReferenceQueues:
             return refusal
         visibility_ms = command.visibility_ms or self.settings[message["queue"]]["visibility_ms"]
         message["due"] = now_ms + visibility_ms
+        if command.interrupted:
+            message["interrupted"] = message["receipt"]
         if message["cancelled"]:
             return {"ok": False, "reason": "message_cancelled"}
         return {"ok": True, "expires_in_s": visibility_ms / 1000}

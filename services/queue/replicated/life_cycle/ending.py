@@ -135,6 +135,9 @@ class Finisher:
             if command.seen and message is not None and message.is_last_attempt:
                 # No redelivery will follow, so the consumer may reconnect until the visibility timeout ends.
                 continue
+            if message is not None and message.is_interrupted:
+                # The job may still run, so it keeps its place until the visibility timeout ends.
+                continue
             self.nack(context, commands.Nack(message_id, receipt, unseen=not command.seen), is_abandoned=True)
         return {"ok": True}
 
@@ -144,16 +147,17 @@ class Finisher:
             return {**message}
         queue = self._store.queues[message.queue]
         visibility_ms = command.visibility_ms or queue.settings.visibility_ms
-        due_ms = context.time_ms + visibility_ms
+        due_ms, is_interrupted = context.time_ms + visibility_ms, command.interrupted
         if message.is_cancelled:
             if context.version >= CANCELLED_EXTEND_SINCE:
                 # A job that cannot be stopped still runs, so it must keep its place under the limits.
-                transitions.extend(self._store, queue, command.msg_id, message, due_ms)
+                transitions.extend(self._store, queue, command.msg_id, message, due_ms, is_interrupted=is_interrupted)
             return {"ok": False, "reason": "message_cancelled"}
         if self._store.is_purged(command.msg_id, message):
             return {"ok": False, "reason": "not_in_flight"}
+        last_attempt, progress = command.last_attempt, command.progress
         transitions.extend(
-            self._store, queue, command.msg_id, message, due_ms, command.last_attempt, command.progress
+            self._store, queue, command.msg_id, message, due_ms, last_attempt, progress, is_interrupted=is_interrupted
         )
         return {"ok": True, "expires_in_s": visibility_ms / 1000}
 

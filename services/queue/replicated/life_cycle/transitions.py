@@ -42,11 +42,15 @@ def extend(
     due_ms: int,
     last_attempt: bool | None = None,
     progress: bytes = b"",
+    *,
+    is_interrupted: bool = False,
 ) -> None:
     """Makes the visibility timeout of an in-flight message end at `due_ms`."""
     extended = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
     if last_attempt is not None:
         extended = extended.with_details(last_attempt_receipt=message.receipt if last_attempt else 0)
+    if is_interrupted:
+        extended = extended.with_details(interrupted_receipt=message.receipt)
     if progress:
         extended = results.with_progress(store, queue, extended, progress)
     store.move(queue, message_id, message, extended)
@@ -261,7 +265,9 @@ def on_due(store: QueueStore, context: ApplyContext, message_id: int) -> None:
         store.remove(None, message_id, message, "deleted")
         return
     queue = store.queues[message.queue]
-    if message.state == IN_FLIGHT:
+    if message.state == IN_FLIGHT and message.is_interrupted:
+        requeue(store, context, queue, message_id, message, unseen=True, is_interrupted=True)
+    elif message.state == IN_FLIGHT:
         requeue(store, context, queue, message_id, message, is_late=True)
     elif message.state == DELAYED and message.due_ms <= context.time_ms:
         end_delay(store, context, queue, message_id, message)

@@ -315,7 +315,7 @@ class Extend(Command[ExtendResult], frozen=True):
 
     OP = "extend"
     DESCRIPTION = Description("queue.extend", "msg_id", numbered("message"))
-    FIELDS_SINCE: ClassVar = {"last_attempt": 9, "progress": 25}
+    FIELDS_SINCE: ClassVar = {"last_attempt": 9, "progress": 25, "interrupted": 26}
     msg_id: int
     receipt: str | None = None
     visibility_ms: int = 0
@@ -323,6 +323,9 @@ class Extend(Command[ExtendResult], frozen=True):
     last_attempt: bool | None = None
     #: JSON text. Empty changes nothing.
     progress: bytes = b""
+    #: If true, a disconnect does not end this delivery, and a timeout acts like a `Nack` with `unseen` and
+    #: `interrupted`. False changes nothing.
+    interrupted: bool = False
 
 
 class Reject(Command[CommandResult], frozen=True):

@@ -96,6 +96,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     #: The value of `Message.died_ms`, if a `cause` or a record has replaced the other times. Otherwise 0.
     died_ms: ClassVar[int] = 0
     job: ClassVar[Job | None] = None
+    #: The receipt of the delivery that its consumer marked as interrupted, or 0.
+    interrupted_receipt: ClassVar[int] = 0
 
     def sent(self, **changes: Any) -> Details:
         """Returns the details that the sender has given, which a message keeps when it is moved or redriven."""

@@ -300,6 +300,11 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         """True if the consumer marked the current delivery as the last attempt."""
         return self.details is not None and 0 < self.details.last_attempt_receipt == self.receipt
 
+    @property
+    def is_interrupted(self) -> bool:
+        """True if the consumer marked the current delivery as interrupted."""
+        return self.details is not None and 0 < self.details.interrupted_receipt == self.receipt
+
 
 def new_message(
     queue: str,

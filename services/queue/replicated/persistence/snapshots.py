@@ -78,6 +78,7 @@ _PLAIN = msgspec.structs.astuple(QueueSettings())
 COUNTERS = QueueCounters.__struct_fields__.index("moved")
 _NO_COUNTERS = msgspec.structs.astuple(QueueCounters())
 DETAILS_ALWAYS = [*DEFAULTS].index("failure")
+_JOB = [*DEFAULTS].index("job")
 _NO_DETAILS = all_fields(NO_DETAILS)
 _NO_JOB = msgspec.structs.astuple(NO_JOB)
 
@@ -191,7 +192,7 @@ def _written(details: Details) -> list[Any]:
     if details.failure is not None:
         fields[DETAILS_ALWAYS] = msgspec.structs.astuple(details.failure)
     if details.job is not None:
-        fields[-1] = _without_end([*msgspec.structs.astuple(details.job)], 0, _NO_JOB)
+        fields[_JOB] = _without_end([*msgspec.structs.astuple(details.job)], 0, _NO_JOB)
     return _without_end(fields, DETAILS_ALWAYS, _NO_DETAILS)
 
 

@@ -45,8 +45,8 @@ def record_of(queue: Queue, message_id: int, message: Message, way_out: Exit, no
         job = replace(job, started_ms=now_ms if way_out == "popped" else queue.running.get(message_id, 0))
     if way_out == "popped" and message.large_bytes:
         job = replace(job, is_popped=True)
-    if before.snoozed_ms or before.unanswered or before.last_attempt_receipt:
-        before = before.changed(snoozed_ms=0, unanswered=0, last_attempt_receipt=0)
+    if before.snoozed_ms or before.unanswered or before.last_attempt_receipt or before.interrupted_receipt:
+        before = before.changed(snoozed_ms=0, unanswered=0, last_attempt_receipt=0, interrupted_receipt=0)
     details = before.changed(job=job, since_ms=now_ms, stamp=stamp)
     return Message(
         message.queue, message.payload, message.priority, message.enqueued_ms, 0, state,
