@@ -39,6 +39,8 @@ from typing import Any, Literal, Protocol
 from uuid import uuid4
 
 from ._runtime.tasks import start_task
+from ._testing.clearing import maybe_clear
+from .sync import connect
 
 #: The package that provides the nodes.
 SERVER = "mufakat-server"
@@ -155,6 +157,23 @@ class Cluster:
         _, new = self._leader(group, term + 1)
         return Failover(old, new, time.monotonic() - killed_s)
 
+    def reset(self) -> None:
+        """Removes all data and settings, and makes all nodes run again. The addresses and the clients keep working.
+
+        Stop the test's workers and leaders first. The reset is quick, unless the test has left a batch, a done
+        period, a fill lease, a waiter for a lock or an eviction policy. The nodes then restart with empty folders.
+        """
+        for node in self.nodes:
+            self.thaw(node)
+        self._start_all()
+        with connect(self.addresses, timeout=WAIT_SECONDS_MAX) as client:
+            if maybe_clear(client):
+                return
+        for node in self.nodes:
+            self.kill(node)
+            shutil.rmtree(self._folder / node)
+        self._start_all()
+
     def __enter__(self) -> Cluster:
         self._begin()
         try:
@@ -206,7 +225,7 @@ class Cluster:
 
     def _start_all(self) -> None:
         for node in self.nodes:
-            if not self._is_given_up:
+            if not self._is_given_up and not (node in self._processes and self._runs(node)):
                 self._spawn(node)
         for node in self.nodes:
             self._wait(partial(self._is_ready, node), f"{node} is ready")
@@ -341,6 +360,10 @@ class AsyncCluster:
     async def kill_leader(self, group: str) -> Failover:
         """Kills the leader of `lock`, `queue` or `cache`, and waits for the next leader."""
         return await asyncio.to_thread(self._cluster.kill_leader, group)
+
+    async def reset(self) -> None:
+        """Removes all data and settings, and makes all nodes run again."""
+        await asyncio.to_thread(self._cluster.reset)
 
 
 def cluster(nodes: Literal[1, 3] = 3) -> Cluster:
