@@ -9,6 +9,7 @@
     reports, cluster_view     interpret the `/status` of one node and of all; the server's launcher uses them, too
     elections, findings       the election timeline of `watch`, and the checks of `doctor`
     guard/                    a helper process that stops the program of `lock run` when the lock ends
+    reloading                 restarts `worker --reload` when a file changes
     live                      views that refresh, and `--watch`
     output                    prints tables, values and JSON, and escapes control characters
     values, text              parse durations, commands and values, and decode files

@@ -24,6 +24,9 @@ def main(find_server: Callable[[], click.Group | None] | None = None) -> None:
     was_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if was_default:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    if sys.argv[1:2] == ["worker"] and sys.platform != "win32":
+        # The signal waits for `unblock_sigterm`. Otherwise it would kill the worker, or be lost in process 1.
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     is_for_data = "".join(sys.argv[1:2]) in DATA_COMMANDS
     if is_for_data:
         gc.set_threshold(OBJECTS_PER_COLLECTION)
@@ -43,3 +46,9 @@ def main(find_server: Callable[[], click.Group | None] | None = None) -> None:
         if was_default:
             # Ctrl-C during the interpreter's shutdown must not change the exit code.
             signal.signal(signal.SIGINT, signal.SIG_IGN)
+
+
+def unblock_sigterm() -> None:
+    """Called by `mufakat worker` when it has installed its handler."""
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})

@@ -6,18 +6,17 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 import click
 
+from .entry import unblock_sigterm
 from .errors import BadUsage, CommandFailed
 from .output import visible
 from .values import Seconds
 
 if TYPE_CHECKING:
-    from subprocess import Popen
     from types import ModuleType
 
     import mufakat
@@ -26,11 +25,6 @@ if TYPE_CHECKING:
 
 #: The default of `Client.run`, whose import would slow down `--help`.
 DRAIN_SECONDS = 8
-LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
-#: With `--reload`, the exit of the worker is noticed within this time.
-CHECK_MS = 200
-#: With `--reload`, the worker gets this time to react to Ctrl-C, which a terminal sends to it too.
-INTERRUPT_SECONDS = 2.0
 
 
 @click.command("worker")
@@ -60,10 +54,19 @@ def command(target: str, queues: tuple[str, ...], drain: float, reloads: bool) -
     names = [*dict.fromkeys(name.strip() for each in queues for name in each.split(","))]
     if "" in names:
         raise BadUsage("--queues has an empty name. Separate the names by commas, or omit the option.")
+
+    from mufakat._working.owned_process import OwnedProcess
+
+    from . import reloading
+
     if reloads:
-        _run_reloading()
-    else:
-        _run(_client_in(_imported(module_name), variable), target, names, drain)
+        sys.exit(reloading.Reloader().run())
+    with OwnedProcess() as process:
+        unblock_sigterm()
+        reloading.follow_parent(process.stop)
+        with process.starting():
+            client = _client_in(_imported(module_name), variable)
+        _run(client, target, names, drain)
 
 
 def _imported(name: str) -> ModuleType:
@@ -125,9 +128,10 @@ def limited_to(names: Sequence[str], handlers: Sequence[Handler]) -> list[Handle
 
 def _run(client: mufakat.Client | mufakat.sync.Client, target: str, names: Sequence[str], drain: float) -> None:
     import asyncio
-    import logging
 
     import mufakat
+    from mufakat._runtime.signal_copies import ignore_copies
+    from mufakat._working.logs import set_up_logging
 
     from .connection import to_command_error
 
@@ -139,12 +143,13 @@ def _run(client: mufakat.Client | mufakat.sync.Client, target: str, names: Seque
         )
     if names:
         workers[:] = limited_to(names, workers)
-    # This does nothing if the module has set up logging itself.
-    logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
+    set_up_logging()
     for each in workers:
         click.echo(visible(f"{each.name} serves {each.source}, {each.concurrency} at a time"))
 
     async def run(client: mufakat.Client) -> None:
+        # `asyncio.run` has now installed its handler.
+        ignore_copies(signal.SIGINT)
         async with client:
             await client.run(drain=drain)
 
@@ -152,6 +157,7 @@ def _run(client: mufakat.Client | mufakat.sync.Client, target: str, names: Seque
         if isinstance(client, mufakat.Client):
             asyncio.run(run(client))
         else:
+            ignore_copies(signal.SIGINT)
             with client:
                 client.run(drain=drain)
     except mufakat.MufakatError as error:
@@ -160,53 +166,3 @@ def _run(client: mufakat.Client | mufakat.sync.Client, target: str, names: Seque
         raise to_command_error(error) from error
     except ValueError as error:
         raise BadUsage(str(error)) from error
-
-
-def _run_reloading() -> None:
-    """Runs this command line in a child process. `watchfiles.run_process` would not let the jobs drain."""
-    from subprocess import Popen, TimeoutExpired
-    from threading import Event
-
-    try:
-        from watchfiles import PythonFilter, watch
-    except ImportError:
-        raise CommandFailed("--reload needs the package watchfiles: pip install watchfiles") from None
-
-    words = [sys.executable, *(word for word in sys.orig_argv[1:] if word != "--reload")]
-    child: Popen[bytes] | None = None
-    has_changed, terminated = False, Event()
-    # `watch` would report an exception of the handler as Ctrl-C.
-    signal.signal(signal.SIGTERM, lambda *_: terminated.set())
-    watching = watch(
-        ".", watch_filter=PythonFilter(), stop_event=terminated, rust_timeout=CHECK_MS, yield_on_timeout=True
-    )
-    try:
-        # The first timeout starts the child, so that no change is missed.
-        for changes in watching:
-            if changes and child is not None:
-                changed = os.path.relpath(min(path for _, path in changes))
-                click.echo(visible(f"{changed} has changed, so the worker restarts."), err=True)
-                has_changed = True
-                _stop(child)
-            if terminated.is_set():
-                break
-            if changes or child is None:
-                child = Popen(words)
-            elif child.returncode is None and child.poll() is not None:
-                if child.returncode == BadUsage.exit_code and not has_changed:
-                    sys.exit(child.returncode)
-                click.echo("The worker has exited. It starts again when a file changes.", err=True)
-    except KeyboardInterrupt:
-        if child is not None:
-            with suppress(TimeoutExpired):
-                child.wait(INTERRUPT_SECONDS)
-        raise
-    finally:
-        if child is not None:
-            _stop(child)
-    sys.exit(128 + signal.SIGTERM)
-
-
-def _stop(child: Popen[bytes]) -> None:
-    child.terminate()
-    child.wait()

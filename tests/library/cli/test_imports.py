@@ -44,7 +44,7 @@ GROUPS = {
 }
 TABLES = "rich.console rich.table rich.tree"
 LOCKS = "mufakat.locks mufakat._locking* mufakat._connection.subscription"
-GUARD = "ctypes mufakat_cli.guard*"
+GUARD = "ctypes mufakat._runtime.signal_copies mufakat_cli.guard*"
 #: Command lines that run in this order in one process, and what else they may import. A public module of the library
 #: allows all that it imports.
 CASES = {

@@ -23,6 +23,15 @@ assert signal.sigwait(watched) == signal.SIGINT
 os.kill(os.getppid(), signal.SIGTERM)
 signal.sigwait(watched)
 """
+#: Prints the name of each signal, until SIGQUIT.
+LISTENING = """
+import signal
+watched = {signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT}
+signal.pthread_sigmask(signal.SIG_BLOCK, watched)
+print("ready", flush=True)
+while (number := signal.sigwait(watched)) != signal.SIGQUIT:
+    print(number.name, flush=True)
+"""
 
 
 @pytest.mark.nightly
@@ -98,6 +107,21 @@ def test_signals_are_forwarded_to_the_command(number):
         process.send_signal(number)
 
         assert (5, "told\n") == ended(process)[:2]
+
+
+def test_copy_of_a_signal_is_not_forwarded_but_each_sighup_is(key):
+    with running(key, "--", sys.executable, "-c", LISTENING) as process:
+        line(process)
+        for number in (signal.SIGHUP, signal.SIGHUP, signal.SIGTERM):
+            process.send_signal(number)
+            assert number.name == line(process)
+
+        process.send_signal(signal.SIGTERM)
+        process.send_signal(signal.SIGHUP)
+        assert "SIGHUP" == line(process)
+        process.send_signal(signal.SIGQUIT)
+
+        assert (0, "", "") == ended(process)
 
 
 def test_a_signal_ends_the_wait_for_a_lock():

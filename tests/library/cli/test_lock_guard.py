@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -11,6 +12,7 @@ from typing import NamedTuple
 import pytest
 
 import mufakat.sync
+from mufakat._runtime.signal_copies import COPY_SECONDS
 from mufakat_cli.guard import guard
 from tests.cluster.tools import wait_until
 from tests.library.cli.lock_process import AT_A_TERMINAL, IMPATIENT, ask, ended, is_gone, line, run, running, type_in
@@ -151,6 +153,7 @@ def test_a_second_ctrl_c_ends_background_processes_that_ignore_it(key):
         line(process)
         type_in(process, "\x03")
         assert_stays_held(key)
+        time.sleep(COPY_SECONDS)
         type_in(process, "\x03")
 
         assert 130 == process.wait(30)

@@ -14,6 +14,7 @@ import mufakat
 import mufakat.sync
 from mufakat._client import base
 from mufakat._consuming import consumer
+from mufakat._runtime.signal_copies import COPY_SECONDS
 from mufakat._working import handler
 from tests.helpers import WITHIN_SECONDS
 from tests.library.queue_tools import working
@@ -155,6 +156,7 @@ async def test_first_interrupt_waits_for_threads_and_the_second_exits(kind, node
 
     await queue.send(2)
     async with interrupted(kind, node, key) as process:
+        await asyncio.sleep(COPY_SECONDS)
         process.send_signal(signal.SIGINT)
         assert b"interrupted\n" == await process.stdout.read()
         assert 0 == await process.wait()

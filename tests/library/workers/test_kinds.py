@@ -2,11 +2,13 @@
 
 import re
 import signal
+import time
 from datetime import UTC
 
 import pytest
 
 import mufakat.sync
+from mufakat._runtime.signal_copies import COPY_SECONDS
 from tests.cluster.tools import wait_until
 from tests.library.workers.kinds import FRAMEWORKS, KINDS, LIBRARY, UNDECODABLE, Workers
 
@@ -130,9 +132,25 @@ def test_second_sigterm_ends_the_drain(workers):
         workers.wait_for("start endless")
         worker.stop()
         wait_until(lambda: "is stopping" in worker.output())
+        time.sleep(COPY_SECONDS)
         worker.stop()
 
         assert worker.wait(30) == (-signal.SIGTERM if workers.kind in LIBRARY else 143)
+
+
+@kinds(*OURS, at_night=["sync"])
+def test_copy_of_sigterm_does_not_end_the_drain(workers):
+    """A wrapper such as `timeout` forwards a signal that its child has also received."""
+    workers.send("good", "wait")
+
+    with workers.start(drain=3_600) as worker:
+        workers.wait_for("start good")
+        worker.stop()
+        wait_until(lambda: "is stopping" in worker.output())
+        worker.stop()
+        workers.let_jobs_finish()
+
+        assert (worker.wait(30), workers.queue.stats()["acknowledged_total"]) == (143, 1)
 
 
 @kinds(*KINDS, at_night=KINDS)

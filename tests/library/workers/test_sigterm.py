@@ -6,11 +6,13 @@ import signal
 import subprocess
 import sys
 import textwrap
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import mufakat.sync
+from mufakat._runtime import signal_copies
 from tests.cluster.tools import wait_until
 from tests.library.adapters import Process
 from tests.library.scripted import concurrently, scripted
@@ -62,6 +64,72 @@ async def test_handler_is_installed_only_while_workers_run_and_never_replaces_th
                 assert signal.getsignal(signal.SIGTERM) is own
         finally:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+def test_signals_of_one_kind_count_once_per_moment(monkeypatch):
+    copies = signal_copies.SignalCopies()
+
+    def is_copy(moments, number=signal.SIGTERM):
+        with monkeypatch.context() as patch:
+            patch.setattr("time.monotonic", lambda: moments * signal_copies.COPY_SECONDS)
+            return copies.is_copy(number)
+
+    assert [is_copy(each) for each in (0, 0, 0.9, 1.1, 1.2)] == [False, True, True, False, True]
+    assert not is_copy(1.2, signal.SIGINT)
+
+
+@pytest.mark.parametrize(
+    ("handler", "stop", "warnings"), [(print, None, 1), (print, asyncio.Event, 0), (signal.SIG_DFL, None, 0)]
+)
+async def test_run_without_stop_warns_of_a_foreign_handler(caplog, handler, stop, warnings):
+    async with scripted() as (client, node):
+        client.queue("q").worker(print)
+        signal.signal(signal.SIGTERM, handler)
+        try:
+            async with concurrently(client.run(stop=stop and stop())):
+                await node.wait_asked("queue.consume")
+        finally:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+    assert caplog.text.count("will not drain after SIGTERM, because the program already handles") == warnings
+
+
+@pytest.mark.parametrize(("stop", "warnings"), [(None, 1), (threading.Event(), 0)])
+def test_run_without_stop_warns_outside_the_main_thread(caplog, nowhere, stop, warnings):
+    with mufakat.sync.connect(nowhere, timeout=0.05) as client, ThreadPoolExecutor() as pool:
+        client.queue("q").worker(print)
+
+        assert isinstance(pool.submit(client.run, stop=stop).exception(), mufakat.Unavailable)
+
+    assert caplog.text.count("will not drain after SIGTERM, because it is not in the main thread") == warnings
+
+
+@pytest.mark.long
+def test_sync_run_still_waits_for_its_threads_after_a_copy_of_ctrl_c(started):
+    text = """
+        from mufakat._working import handler
+        import logging
+
+        mk, is_waiting, handler.WAIT_NOTICE_SECONDS = mufakat.sync.connect(NODE), threading.Event(), 0.01
+        logging.getLogger("mufakat").addFilter(lambda _: is_waiting.set())
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+
+        @mk.queue(QUEUE).worker
+        def job(_):
+            os.kill(os.getpid(), signal.SIGINT)
+            is_waiting.wait()
+            os.kill(os.getpid(), signal.SIGINT)
+            time.sleep(0.3)
+            print("finished")
+
+        try:
+            mk.run()
+        except KeyboardInterrupt:
+            print("interrupted", signal.getsignal(signal.SIGINT) is signal.default_int_handler)
+    """
+    with started(text) as worker:
+        assert worker.wait(30) == 0
+    assert worker.output().splitlines() == ["finished", "interrupted True", "atexit"]
 
 
 @pytest.mark.parametrize("drain", [-1, float("inf"), "8", None])
@@ -270,7 +338,7 @@ def test_run_in_another_thread_drains_too(started):
             time.sleep(0.3)
             print("finished")
 
-        threading.Thread(target=busy.run).start()
+        threading.Thread(target=busy.run, kwargs={"stop": threading.Event()}).start()
         try:
             idle.run()
         except SystemExit as error:

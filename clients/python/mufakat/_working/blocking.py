@@ -3,9 +3,11 @@
 import asyncio
 from contextlib import suppress
 from inspect import iscoroutinefunction
+from signal import SIGINT
 from threading import Event, Thread
 
 from .._client.base import ClientBase
+from .._runtime.signal_copies import SignalCopies
 from .._runtime.tasks import start_task
 from .._runtime.threads import Portal
 from ..errors import Unavailable
@@ -20,7 +22,8 @@ def run_blocking(portal: Portal, client: ClientBase, drain: float, stop: Event |
     if stop is not None and (not hasattr(stop, "is_set") or iscoroutinefunction(getattr(stop, "wait", None))):
         raise TypeError(f"`stop` is {stop!r}, but must be a `threading.Event`.")
     running: list[asyncio.Task[None]] = []
-    has_ended = False
+    has_ended = is_cancelled = False
+    interrupts = SignalCopies()
 
     async def create() -> Run:
         return Run(client, client.workers, drain)
@@ -31,9 +34,20 @@ def run_blocking(portal: Portal, client: ClientBase, drain: float, stop: Event |
         await task
 
     async def cancel() -> None:
+        nonlocal is_cancelled
         for task in running:
-            task.cancel()
+            # A second cancellation would skip the wait for the threads.
+            if not is_cancelled:
+                is_cancelled = task.cancel()
             await asyncio.wait(running)
+
+    def wait_cancelled() -> None:
+        while True:
+            try:
+                return portal.run(cancel())
+            except KeyboardInterrupt:
+                if not interrupts.is_copy(SIGINT):
+                    raise
 
     def pass_on(event: Event) -> None:
         while not has_ended:
@@ -44,15 +58,19 @@ def run_blocking(portal: Portal, client: ClientBase, drain: float, stop: Event |
     run = portal.run(create())
     with sigterm.listening(run):
         try:
-            if stop is not None and stop.is_set():
+            if stop is None:
+                sigterm.warn_if_unheard()
+            elif stop.is_set():
                 run.stop()
-            elif stop is not None:
+            else:
                 # The caller must not wait itself: its signal handler may set the event, whose lock is not reentrant.
                 Thread(target=pass_on, args=(stop,), name="mufakat waits for `stop`", daemon=True).start()
             portal.run(see())
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, KeyboardInterrupt):
+                interrupts.count(SIGINT)
             with suppress(Unavailable):
-                portal.run(cancel())
+                wait_cancelled()
             raise
         finally:
             has_ended = True

@@ -3,7 +3,7 @@
     SIGTERM ──> each listener drains ──> leaders step down ──> each listener raises SystemExit ──> cleanup
 
 A thread supervises these steps, because a job may hang or block its event loop, and the cleanup may hang too. A
-second SIGTERM ends the process at once.
+second SIGTERM ends the process at once, unless it is a copy of the first (see `signal_copies`).
 """
 
 import _thread
@@ -15,12 +15,14 @@ import signal
 import sys
 import time
 from _queue import Empty, SimpleQueue
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from signal import SIG_DFL, SIGTERM
+from signal import SIG_DFL, SIGTERM, getsignal
+from signal import signal as set_signal
 from typing import Any, NoReturn, Protocol
 
 from .._locking import exiting
+from .._runtime.signal_copies import SignalCopies
 from .._runtime.system_threads import original
 
 #: The last requests of a listener get this time.
@@ -57,7 +59,13 @@ _main_listeners: set[Listener] = set()
 _draining: dict[Listener, float] = {}
 #: Wakes the supervising thread. Unlike `threading.Event`, this class is not replaced by gevent.
 _changed: SimpleQueue[None] = SimpleQueue()
+_copies = SignalCopies()
+#: True after SIGTERM or `begin_drain`.
 _has_arrived = False
+#: True if the next SIGTERM ends the process.
+_was_signalled = False
+#: The callback of `own`. While there is one, the signal handler is installed even without a listener.
+_owner: Callable[[], None] | None = None
 
 
 @contextmanager
@@ -66,7 +74,7 @@ def listening(listener: Listener) -> Iterator[None]:
     exiting.spare_enclosing_leaders()
     try:
         _listeners.add(listener)
-        if signal.getsignal(SIGTERM) in (SIG_DFL, _on_signal) and _set_handler(is_default=False):
+        if getsignal(SIGTERM) in (SIG_DFL, _on_signal) and _set_handler(is_default=False):
             _main_listeners.add(listener)
         if _has_arrived:
             _notify(listener)
@@ -78,8 +86,50 @@ def listening(listener: Listener) -> Iterator[None]:
         drained(listener)
         if listener in _main_listeners:
             _main_listeners.remove(listener)
-            if not _main_listeners and not _has_arrived and signal.getsignal(SIGTERM) is _on_signal:
+            if not (_main_listeners or _has_arrived or _owner) and getsignal(SIGTERM) is _on_signal:
                 _set_handler(is_default=True)
+
+
+def warn_if_unheard() -> None:
+    """Called within `listening`, by a run that has no other way to drain."""
+    if getsignal(SIGTERM) is _on_signal:
+        return
+    if getsignal(SIGTERM) is SIG_DFL:
+        cause = "it is not in the main thread, and no other `run()` is"
+    else:
+        cause = "the program already handles or ignores that signal"
+    logger.warning("`run()` will not drain after SIGTERM, because %s: pass `stop`, or use `mufakat worker`", cause)
+
+
+def own(on_signal: Callable[[], None]) -> None:
+    """Replaces any handler of SIGTERM until `disown`. The first signal begins the drain, and calls `on_signal`.
+
+    The caller may then replace `signal.signal` and `signal.getsignal`, because this module has the originals.
+    """
+    global _owner
+    _owner = on_signal
+    set_signal(SIGTERM, _on_signal)
+
+
+def disown() -> None:
+    global _owner
+    _owner = None
+
+
+def has_arrived() -> bool:
+    return _has_arrived
+
+
+def begin_drain() -> None:
+    """Starts the steps that end the process, once. Any thread or signal handler may call this."""
+    global _has_arrived
+    if _has_arrived:
+        return
+    _has_arrived = True
+    for each in tuple(_listeners):
+        _notify(each)
+    # `threading` needs a lock that the interrupted code may hold.
+    original("_thread", "start_new_thread")(_supervise, ())
 
 
 def drained(listener: Listener) -> None:
@@ -106,22 +156,22 @@ def hide_exit_of(tasks: Iterable[asyncio.Task[Any]]) -> None:
 def _set_handler(*, is_default: bool) -> bool:
     """Returns False if the caller is not the main thread."""
     try:
-        signal.signal(SIGTERM, SIG_DFL if is_default else _on_signal)
+        set_signal(SIGTERM, SIG_DFL if is_default else _on_signal)
     except ValueError:
         return False
     return True
 
 
 def _on_signal(*_: object) -> None:
-    global _has_arrived
-    listeners = tuple(_listeners)
-    if _has_arrived or not listeners:
+    global _was_signalled
+    if _copies.is_copy(SIGTERM):
+        return
+    if _was_signalled or not (_listeners or _owner):
         _end_by_signal()
-    _has_arrived = True
-    for each in listeners:
-        _notify(each)
-    # `threading` needs a lock that the interrupted code may hold.
-    original("_thread", "start_new_thread")(_supervise, ())
+    _was_signalled = True
+    begin_drain()
+    if _owner is not None:
+        _owner()
 
 
 def _notify(listener: Listener) -> None:
@@ -182,7 +232,7 @@ if sys.platform != "win32":
     _forking: set[int] = set()
 
     def _before_fork() -> None:
-        if (_main_listeners or _has_arrived) and SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, {SIGTERM}):
+        if getsignal(SIGTERM) is _on_signal and SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, {SIGTERM}):
             _forking.add(_thread.get_ident())
 
     def _after_fork() -> None:
@@ -191,13 +241,13 @@ if sys.platform != "win32":
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {SIGTERM})
 
     def _on_forked() -> None:
-        global _has_arrived
-        _has_arrived = False
+        global _copies, _has_arrived, _was_signalled
+        _copies, _has_arrived, _was_signalled = SignalCopies(), False, False
         _listeners.clear()
         _main_listeners.clear()
         _draining.clear()
         exiting.on_forked()
-        if signal.getsignal(SIGTERM) is _on_signal:
+        if getsignal(SIGTERM) is _on_signal:
             _set_handler(is_default=True)
         _after_fork()
 

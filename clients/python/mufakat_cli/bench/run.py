@@ -14,6 +14,7 @@ import click
 
 from mufakat import MufakatError, Refused
 from mufakat._client.base import ClientBase
+from mufakat._runtime.signal_copies import SignalCopies
 
 from ..connection import TIMEOUT_SECONDS, to_command_error
 from ..errors import CommandFailed, NoCluster
@@ -66,6 +67,7 @@ class Benchmark:
         #: The first error that has ended the load or the cleanup.
         self._problem: CommandFailed | None = None
         self._signal: int | None = None
+        self._copies = SignalCopies()
         self._is_abandoned = asyncio.Event()
 
     async def prepare(self) -> None:
@@ -102,6 +104,8 @@ class Benchmark:
         return code
 
     def on_signal(self, number: int) -> None:
+        if self._copies.is_copy(number):
+            return
         if self._signal is not None:
             self._is_abandoned.set()
             return

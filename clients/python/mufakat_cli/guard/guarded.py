@@ -11,6 +11,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
+from mufakat._runtime.signal_copies import SignalCopies
+
 from . import guard
 from .pool import GuardPool
 from .starting import start_guard
@@ -23,11 +25,18 @@ REFRESH_SECONDS_MIN = 0.01
 
 
 def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
-    """Installs `on_signal` as the handler of each signal that is not ignored."""
+    """Installs `on_signal` as the handler of each signal that is not ignored. It gets no copies of a signal."""
+    copies = SignalCopies()
+
+    def on_arrival(number: signal.Signals) -> None:
+        # SIGHUP may ask a command to read its settings again, so each one counts.
+        if number == signal.SIGHUP or not copies.is_copy(number):
+            on_signal(number)
+
     for number in numbers:
         # Leave ignored signals (as under `nohup` or a shell's `&`) alone, so that the command ignores them too.
         if signal.getsignal(number) is not signal.SIG_IGN:
-            asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
+            asyncio.get_running_loop().add_signal_handler(number, on_arrival, number)
 
 
 @dataclass(frozen=True, slots=True)
