@@ -9,7 +9,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP
-from .api import batches, jobs, moves, operations, schedules, sweeps
+from .api import batches, declarations, jobs, moves, operations, schedules, sweeps
 from .local.awaiting import AwaitedEnds
 from .local.keeping import CHECK_MS, QueueKeeper
 from .local.largest_queues import LargestQueues
@@ -28,7 +28,9 @@ from .replicated.inspection import queries
 from .replicated.machine import QueueMachine
 
 #: In the order of the API reference.
-OPERATIONS = (*operations.queue, *jobs.queue, *batches.queue, *schedules.queue, *moves.queue, *sweeps.queue)
+OPERATIONS = (
+    *operations.queue, *jobs.queue, *batches.queue, *schedules.queue, *declarations.queue, *moves.queue, *sweeps.queue
+)  # fmt: skip
 
 
 def attach(context: NodeContext, node: QueueReplica) -> ServiceHooks:

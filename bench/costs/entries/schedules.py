@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from bench.costs.entries.case import Case, Group, Ready
+from mufakat_server.services.queue.api.declarations import PRUNED_MAX
 from mufakat_server.services.queue.local.due_times import SharedTimes
 from mufakat_server.services.queue.local.leader.schedules import (
     FIRED_MAX,
@@ -13,7 +14,14 @@ from mufakat_server.services.queue.local.leader.schedules import (
 )
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.model.commands import Configure
-from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule, Unschedule
+from mufakat_server.services.queue.replicated.schedules.commands import (
+    Fire,
+    PauseSchedule,
+    Prune,
+    ResumeSchedule,
+    Schedule,
+    Unschedule,
+)
 from mufakat_server.services.queue.replicated.schedules.state import SCHEDULES_MAX
 
 #: Monday, 2026-12-21T06:30:00Z
@@ -72,9 +80,22 @@ def fire_into_full_queues() -> Ready:
     return firing(group)
 
 
+def pause_and_resume() -> Ready:
+    return Ready(full(1), (PauseSchedule("schedule-50000", ""), ResumeSchedule("schedule-50000", "", NOW_MS)))
+
+
+def prune() -> Ready:
+    group, declared = Group(QueueMachine), [schedule_of(number, "queue") for number in range(PRUNED_MAX)]
+    for each in declared:
+        group.apply(replace(each, declared=True))
+    return Ready(group, (Prune(tuple(each.name for each in declared)),))
+
+
 CASES = (
     Case("say one of 100,000 schedules again with another megabyte", (Schedule,), say_again),
     Case("end one of 100,000 schedules", (Unschedule,), lambda: Ready(full(1), (Unschedule("schedule-50000"),))),
+    Case("pause and resume one of 100,000 schedules", (PauseSchedule, ResumeSchedule), pause_and_resume),
+    Case("a worker does not declare 250 schedules", (Prune,), prune),
     Case("250 schedules put 500 messages into 250 new queues", (Fire,), fire_each_into_its_queue),
     Case("250 schedules with a group and a dedup_id are due twice", (Fire,), fire_with_groups_and_ids),
     Case("250 schedules find their queues full", (Fire,), fire_into_full_queues),

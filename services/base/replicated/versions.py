@@ -22,7 +22,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 26
+KNOWN = 27
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -213,6 +213,10 @@ SHARES_SINCE = 24
 JOBS_SINCE = 25
 
 # Version 26. Queue: `Extend.interrupted`.
+
+# Version 27. Queue: `PauseSchedule`, `ResumeSchedule`, `Prune`, `Schedule.declared`.
+#: Queue: a schedule may have a cron expression such as `@daily` or `SAT-SUN`. An older leader could not fire it.
+CRON_NAMES_SINCE = 27
 
 
 class UnknownCommand(ValueError):

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
 
+from ..local.declared import SEPARATOR
 from ..local.due_times import CRON_MAX, BadCron, BadZone, check_zone, due_times_of
 from ..replicated.model.limits import DELAY_MS_MAX
 from ..replicated.schedules.commands import Missed, Schedule
@@ -32,7 +33,7 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
     payload: Raw
     cron: Annotated[
         Cron | None,
-        Meta(description="A crontab expression: minute, hour, day of the month, month, day of the week"),
+        Meta(description="Minute, hour, day of the month, month and day of the week, or a name such as `@daily`"),
     ] = None
     every: Annotated[Every | None, Meta(description="Seconds from one due time to the next")] = None
     zone: Annotated[str, Meta(max_length=256, description="The time zone of `cron`, such as `Europe/Berlin`")] = "UTC"
@@ -45,6 +46,12 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
     dedup: Annotated[
         ScheduleDedup | None, Meta(description="`until_started`: skip only while that message waits")
     ] = None
+    declared: Annotated[bool, Meta(description="a worker repeats this request; `name` begins with `queue:`")] = False
+
+
+class PauseBody(Struct, forbid_unknown_fields=True):
+    name: Annotated[Name, Meta(description="The name of the schedule")]
+    queue: Annotated[Name | UnsetType, Meta(description="change it only if it sends to this queue")] = UNSET
 
 
 class UnscheduleBody(Struct, forbid_unknown_fields=True):
@@ -59,6 +66,7 @@ class SchedulesQuery(Struct, forbid_unknown_fields=True):
     after: str = ""
     limit: Annotated[int, Meta(ge=1, le=PAGE_MAX)] = PAGE_MAX
     failing: Annotated[bool, Meta(description="only schedules whose last run was missed, refused or skipped")] = False
+    declared: Annotated[bool, Meta(description="only the schedules that workers have declared")] = False
 
 
 def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_bytes_max: int) -> Schedule:
@@ -72,6 +80,8 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
         raise bad_request("The field `ttl` must be longer than `delay`, or the message would expire undelivered.")
     if body.dedup is not None and body.dedup_id is None:
         raise bad_request("The field `dedup` requires a `dedup_id`.")
+    if body.declared and not body.name.startswith(start := body.queue + SEPARATOR):
+        raise bad_request(f"The `name` of a declared schedule must begin with its queue and a colon: `{start}`.")
     spec = Schedule(
         body.name,
         body.queue,
@@ -88,6 +98,7 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
         "" if body.group is None else check_name(body.group, "group", name_bytes_max),
         "" if body.dedup_id is None else check_name(body.dedup_id, "dedup_id", name_bytes_max),
         body.dedup == "until_started",
+        body.declared,
     )
     return replace(spec, next_ms=_first_of(spec))
 

@@ -13,6 +13,7 @@ differ between the nodes.
 All times are Unix time in milliseconds.
 """
 
+import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from functools import cache, lru_cache
@@ -35,6 +36,13 @@ SEARCHED_YEARS_MAX = 50
 ZONES_KEPT = 256
 #: Number of cached cron expressions, and number of cached due times per expression.
 EXPRESSIONS_KEPT, DUE_TIMES_KEPT = 1024, 8
+#: The expressions that have a name, as in Debian's cron.
+CRON_NAMES = {
+    "@hourly": "0 * * * *", "@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *", "@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *",
+}  # fmt: skip
+#: A range of weekdays from another day up to Sunday. CronSim reads that Sunday as 0, and refuses the range.
+_UNTIL_SUNDAY = re.compile(r"\b(MON|TUE|WED|THU|FRI|SAT|[1-7])-(?:SUN|0)\b", re.IGNORECASE)
 
 
 class BadTimes(ValueError):
@@ -57,16 +65,24 @@ class DueTimes(Protocol):
         """Returns the first due time after `time_ms`, or None if there is none."""
 
 
+def plain_cron(expression: str) -> str:
+    """Rewrites a name such as `@daily`, and a range such as `SAT-SUN`. Any other expression stays unchanged."""
+    start, space, weekdays = CRON_NAMES.get(expression.lower(), expression).rpartition(" ")
+    return start + space + _UNTIL_SUNDAY.sub(r"\1-7", weekdays)
+
+
 class Cron:
     """The due times of a cron expression. The constructor raises BadCron or BadZone."""
 
     def __init__(self, expression: str, zone: str) -> None:
         self._zone = _zone(zone)
-        fields = expression.split()
+        fields = plain_cron(expression).split()
         if len(fields) != CRON_FIELDS or len(expression) > CRON_MAX:
+            if expression.startswith("@"):
+                raise BadCron(f"the names are {', '.join(CRON_NAMES)}")
             raise BadCron("it needs five fields: minute, hour, day of the month, month, day of the week")
         try:
-            self._matches = CronSim(expression, Moment.min)
+            self._matches = CronSim(" ".join(fields), Moment.min)
         except CronSimError as error:
             raise BadCron(str(error).lower()) from None
         self._has_fixed_time = not any(field.startswith("*") for field in fields[:2])

@@ -13,8 +13,8 @@ from .life_cycle.sending import Sender
 from .model import commands
 from .moves.apply import cancel_move, move, move_on
 from .moves.commands import CancelMove, Move, MoveOn
-from .schedules.apply import fire, schedule, unschedule
-from .schedules.commands import Fire, Schedule, Unschedule
+from .schedules.apply import fire, pause, prune, resume, schedule, unschedule
+from .schedules.commands import Fire, PauseSchedule, Prune, ResumeSchedule, Schedule, Unschedule
 from .storage.store import QueueStore
 from .sweeps import old, steps
 from .sweeps.apply import continue_sweep, redrive, start_sweep
@@ -57,6 +57,9 @@ def handlers_of(
             commands.ReportDisk.handled_by(lambda context, command: {"ok": True}),
             Schedule.handled_by(lambda context, command: schedule(store, schedules, command)),
             Unschedule.handled_by(lambda context, command: unschedule(store, schedules, command)),
+            PauseSchedule.handled_by(lambda context, command: pause(schedules, command)),
+            ResumeSchedule.handled_by(lambda context, command: resume(schedules, command)),
+            Prune.handled_by(lambda context, command: prune(store, schedules, context, command)),
             Fire.handled_by(lambda context, command: fire(store, capacity, schedules, context, command)),
             Move.handled_by(lambda context, command: move(store, capacity, moves, context, command)),
             MoveOn.handled_by(lambda context, command: move_on(store, moves, context, command)),

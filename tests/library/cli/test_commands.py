@@ -125,6 +125,12 @@ SESSIONS = {
         queue schedules --prefix K  -> (?s).* every 1 h .*
         queue schedule K jobs-of-K x --every 3600 --group g --once d -> 20.*Z
         queue schedules --prefix K --json -> (?s).*"group": ?"g",\s*"dedup_id": ?"d".*
+        queue pause-schedule K --queue other-K -> 5! `other-K` has no schedule `K`
+        queue pause-schedule K      ->
+        queue schedules --prefix K  -> (?s).* every 1 h +paused .*
+        queue resume-schedule K     -> 20.*Z
+        queue resume-schedule none-K -> 5! no schedule `none-K`
+        queue schedule K jobs-of-K x --cron @yearly -> \d{4}-01-01T00:00:00Z
         queue schedule K jobs-of-K x -> 2! --cron and --every
         queue schedule K other-K x --every 60 -> 2! `jobs-of-K` already has a schedule `K`
         queue unschedule K --queue other-K -> 5! `other-K` has no schedule `K`

@@ -177,6 +177,17 @@ def test_long_jobs_and_blocked_schedules_are_reported(running_s, waiting_s, outc
         assert what in finding.what and advice in finding.advice
 
 
+@pytest.mark.parametrize(
+    ("age_s", "is_paused", "count"), [(None, False, 0), (599, False, 0), (600, False, 1), (600, True, 0)]
+)
+def test_declared_schedule_without_a_worker_is_reported(age_s, is_paused, count):
+    schedule = {"name": "jobs:f", "queue": "jobs", "last_outcome": None, "declared_age_s": age_s, "paused": is_paused}
+
+    found = findings_of(dict.fromkeys(NODES, status()), {}, [], LOCAL, ("lock",), {}, [schedule])
+
+    assert ["No worker has declared the schedule `jobs:f`" in each.what for each in found] == [True] * count
+
+
 @pytest.mark.parametrize(("snoozed_s", "count"), [(None, 0), (3_599, 0), (3_600, 1)])
 def test_a_job_that_has_been_snoozed_for_an_hour_is_named(snoozed_s, count):
     queue = {"queue": "jobs", "dead": 0, "ready": 0, "in_flight": 0, "delayed": 1, "bytes": 300}

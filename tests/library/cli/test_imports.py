@@ -57,6 +57,7 @@ CASES = {
     "lock run r -- true": f"{LOCKS} {GUARD} mufakat_cli.lock.running",
     "queue send q 1; set q max_deliveries=9; pause q; resume q; ack 0:0; cancel 0; cancel-move 0": "",
     "queue schedule s q 1 --every 1h; unschedule s; move m n": "mufakat._queueing mufakat._queueing.schedule_*",
+    "queue pause-schedule s; resume-schedule s": "",
     "queue receive q; nack 0:0": "mufakat._consuming mufakat._consuming.source",
     "queue send p 1; redrive p; purge p --yes; delete p --yes": "mufakat._queueing mufakat._queueing.sweeps",
     "queue send t 1; peek t; list; stats t; exceptions t; schedules; moves t": TABLES,

@@ -30,6 +30,13 @@ def ms(text: str) -> int:
     [
         ("0 8 * * MON", "03-23T07:00+00:00", ["03-30T08:00+02:00"]),
         ("0 8 * * mon", "10-19T06:00+00:00", ["10-26T08:00+01:00"]),
+        ("@hourly", "01-01T12:10+01:00", ["01-01T13:00+01:00"]),
+        ("@Daily", "01-01T12:10+01:00", ["01-02T00:00+01:00"]),
+        ("@weekly", "01-01T12:10+01:00", ["01-04T00:00+01:00"]),
+        ("@monthly", "01-01T12:10+01:00", ["02-01T00:00+01:00"]),
+        ("0 8 * * SAT-SUN", "01-01T12:10+01:00", ["01-03T08:00+01:00", "01-04T08:00+01:00", "01-10T08:00+01:00"]),
+        ("0 8 * * 5-0/2,tue", "01-01T12:10+01:00", ["01-02T08:00+01:00", "01-04T08:00+01:00", "01-06T08:00+01:00"]),
+        ("0 8 * * SUN-SUN", "01-01T12:10+01:00", ["01-04T08:00+01:00", "01-11T08:00+01:00"]),
         # A skipped local time is due when the clock jumps forward.
         ("30 2 * * *", "03-27T12:00+01:00", ["03-28T02:30+01:00", "03-29T03:00+02:00", "03-30T02:30+02:00"]),
         # A repeated local time is due only the first time, even if the search starts in the repeated hour.
@@ -81,7 +88,8 @@ def test_expression_that_matches_only_skipped_times_is_never_due():
 
 
 @pytest.mark.parametrize(
-    "cron", ["", "* * * *", "* * * * * *", "@daily", "60 * * * *", "0 0 31 2 *", "a b c d e", "1 2 3 4 ²L", "*" * 999]
+    "cron",
+    ["", "* * * *", "* * * * * *", "@reboot", "60 * * * *", "0 0 31 2 *", "a b c d e", "1 2 3 4 ²L", "*" * 999],
 )
 def test_invalid_cron_expression_is_rejected(cron):
     with pytest.raises(BadCron):

@@ -14,52 +14,21 @@ from mufakat_server.services.base.replicated.versions import OWN_SCHEDULES_SINCE
 from mufakat_server.services.queue.api import schedules as schedule_operations
 from mufakat_server.services.queue.local import due_times
 from mufakat_server.services.queue.local.due_times import BadZone, SharedTimes
-from mufakat_server.services.queue.local.leader.schedules import (
-    CATCH_UP_MAX,
-    RETRY_MS,
-    due_firings,
-    fix_times,
-    headers_of,
-)
+from mufakat_server.services.queue.local.leader.schedules import CATCH_UP_MAX, RETRY_MS, fix_times
 from mufakat_server.services.queue.replicated.model.commands import Configure, Pop
 from mufakat_server.services.queue.replicated.schedules.commands import Fire, Schedule
-from mufakat_server.services.queue.replicated.schedules.state import Schedules
+from tests.services.queue.schedule_tools import DAY, HOUR, HOURLY, MINUTE, NOW_MS, passed, said_of, shown
 from tests.services.queue.server import Queues
 
-MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
-#: Monday, 2026-12-21T07:30:00+01:00
-NOW_MS = 1_797_834_600_000
 AT_EIGHT = "2026-12-21T08:00:00+01:00"
 WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
 TICK = {"name": "tick", "queue": "jobs", "payload": 1, "every": 10}
-HOURLY = {"name": "hourly", "queue": "jobs", "payload": 1, "cron": "0 * * * *"}
 
 
 @pytest.fixture
 def served(served):
     served.host.host_state.wall_clock.own_us = lambda: NOW_MS * 1000
     return served
-
-
-def said_of(schedules: Schedules, now_ms: int) -> Fire:
-    """Returns the next `Fire` command of a leader that has just started."""
-    firings = tuple(due_firings(schedules.due(now_ms), now_ms, now_ms, SharedTimes()))
-    return Fire(firings, now_ms + RETRY_MS, headers_of(schedules.due(now_ms), firings))
-
-
-def passed(served: Queues, after_ms: int) -> int:
-    """Fires everything that is due `after_ms` after `NOW_MS` and returns the number of new messages."""
-    inner = served.node.machine.inner
-    before = inner.store.next_id
-    while (command := said_of(inner.features.schedules, NOW_MS + after_ms)).firings:
-        served.node.log.apply(command)
-    return inner.store.next_id - before
-
-
-async def shown(served: Queues, **query: Any) -> list[dict[str, Any]]:
-    status, answer = await served.get("schedules", **query)
-    assert status == 200, answer
-    return answer["schedules"]
 
 
 async def test_search_for_failing_schedules_continues_after_an_empty_page(served, monkeypatch):
@@ -123,6 +92,9 @@ async def test_cron_schedule_fires_every_monday_at_eight(served):
         "ttl": None,
         "every": None,
         "missed": "last",
+        "paused": False,
+        "declared": False,
+        "declared_age_s": None,
         "next_due": "2026-12-28T08:00:00+01:00",
         "last_due": AT_EIGHT,
         "last_outcome": "fired",

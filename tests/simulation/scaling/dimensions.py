@@ -169,6 +169,17 @@ async def change_schedule(clients, size):
     await job(clients, size)
 
 
+async def declare_schedule(clients, number):
+    body = {"name": f"{named(number)}:f", "queue": named(number), "payload": 1, "every": 365 * 24 * HOUR}
+    await clients.ask("queue.schedule", **body, declared=True)
+
+
+async def renew_declaration(clients, size):
+    await declare_schedule(clients, 0)
+    await clients.ask("queue.schedule.prune", queue=named(0))
+    await job(clients, size)
+
+
 # Locks
 
 
@@ -291,6 +302,7 @@ DIMENSIONS = (
     Dimension("batches", "queue", add_batch, job_of_a_batch),
     Dimension("members of one batch", "queue", add_member, job_of_a_batch),
     Dimension("schedules", "queue", add_schedule, change_schedule),
+    Dimension("declared schedules", "queue", declare_schedule, renew_declaration),
     Dimension("held locks", "lock", add_hold, lock_and_release),
     Dimension("lock waiters", "lock", add_waiter, lock_and_release),
     Dimension("waiters of one lock", "lock", add_waiter_of_one_lock, pass_the_lock_on),

@@ -58,6 +58,7 @@ def findings_in(survey: Survey) -> list[Finding]:
         *queues.limited_queues(survey.queues),
         *batches.idle_batches(survey.batches),
         *queues.blocked_schedules(survey.schedules, survey.queues),
+        *queues.undeclared_schedules(survey.schedules),
         *queues.dead_letters(survey.queues),
     ]
 

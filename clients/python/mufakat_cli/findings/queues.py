@@ -21,6 +21,8 @@ LONG_JOB_SECONDS = 3_600.0
 LONG_SNOOZE_SECONDS = 3_600.0
 #: A schedule that skips runs is reported if a message of its queue is this old, as by `MufakatScheduleBlocked`.
 BLOCKED_SCHEDULE_SECONDS = 900.0
+#: A declared schedule is reported if no worker has declared it for this time. Workers do that every two minutes.
+UNDECLARED_SECONDS = 600.0
 #: A message of this age is reported if a delivery limit holds it back, as by `MufakatQueueLimited`.
 LIMITED_SECONDS = 600.0
 
@@ -31,6 +33,8 @@ class ScheduleRow(Struct, frozen=True):
     name: str
     queue: str
     last_outcome: str | None
+    paused: bool = False
+    declared_age_s: float | None = None
 
 
 def long_jobs(queues: Iterable[QueueRow]) -> Iterator[Finding]:
@@ -71,7 +75,7 @@ def blocked_schedules(schedules: Iterable[ScheduleRow], queues: Iterable[QueueRo
     by_name = {queue.queue: queue for queue in queues}
     for schedule in schedules:
         name = schedule.queue
-        if schedule.last_outcome != "skipped" or name not in by_name:
+        if schedule.last_outcome != "skipped" or schedule.paused or name not in by_name:
             continue
         queue = by_name[name]
         what = f"The schedule `{schedule.name}` skips its runs, because an earlier run is unfinished."
@@ -81,6 +85,18 @@ def blocked_schedules(schedules: Iterable[ScheduleRow], queues: Iterable[QueueRo
             limit = queue.limit
             advice = _limit_advice(name, limit) if limit else f"Start more workers for the queue `{name}`."
             yield Finding(what, advice, (schedule.name, name))
+
+
+def undeclared_schedules(schedules: Iterable[ScheduleRow]) -> Iterator[Finding]:
+    for schedule in schedules:
+        if not schedule.paused and (age_s := schedule.declared_age_s or 0) >= UNDECLARED_SECONDS:
+            name, queue = schedule.name, schedule.queue
+            what = f"No worker has declared the schedule `{name}` for {seconds(age_s)}, but it still sends messages."
+            advice = (
+                f"Start the workers of the queue `{queue}`. If the schedule has left their code, it is deleted after "
+                f"they have run for an hour, or now with `mufakat queue unschedule {quote(name)}`."
+            )
+            yield Finding(what, advice, (name, queue))
 
 
 def _hung_job_advice(queue: str) -> str:

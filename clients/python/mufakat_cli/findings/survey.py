@@ -49,13 +49,19 @@ def survey_of(cluster: Cluster) -> Survey:
     # If the queue group is unavailable, skip its checks. The other findings explain the cause.
     with suppress(CommandFailed):
         queues = [*map(row_of, cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"])]
-        if any(queue.skipped_runs_total for queue in queues):
-            listed = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX, page_max=SCHEDULES_PAGE_MAX)
-            schedules = convert(listed["schedules"], list[ScheduleRow])
-        # This comes last, because an older node refuses it.
+        if needs_all := any(queue.skipped_runs_total for queue in queues):
+            schedules = _schedules(cluster)
+        # The rest comes last, because an older node refuses it.
         pending = cluster.read("queue.batches", limit=PAGE_MAX)["batches"]
         batches = convert(to_builtins(pending, enc_hook=float), list[BatchRow])
+        if not needs_all:
+            schedules = _schedules(cluster, declared=True)
     return replace(survey, queues=queues, schedules=schedules, batches=batches)
+
+
+def _schedules(cluster: Cluster, **filters: bool) -> list[ScheduleRow]:
+    listed = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX, page_max=SCHEDULES_PAGE_MAX, **filters)
+    return convert(to_builtins(listed["schedules"], enc_hook=float), list[ScheduleRow])
 
 
 async def _ask_nodes(connection_info: ConnectionInfo) -> Survey:

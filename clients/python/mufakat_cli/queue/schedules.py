@@ -1,4 +1,4 @@
-"""The commands `mufakat queue schedule`, `schedules` and `unschedule`, which manage recurring messages."""
+"""The commands of `mufakat queue` that manage schedules, which send recurring messages."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from ..advice import suggest
 from ..connection import Cluster, with_cluster_and_json
 from ..errors import NotFound
 from ..listings import Cells, Page, limit_option, print_pages
-from ..output import NONE, seconds
+from ..output import NONE, seconds, warn
 from ..values import HELP, RAW_OPTION, Seconds, value_of
 
 #: Maximum number of schedules in one request.
@@ -39,7 +39,7 @@ def dedup_of(dedup_id: str | None, *, until_started: bool, is_kept: bool = False
 @click.argument("name")
 @click.argument("queue")
 @click.argument("value")
-@click.option("--cron", help='A cron expression: "0 8 * * MON" is every Monday at 08:00.')
+@click.option("--cron", help='A cron expression: "0 8 * * MON" is every Monday at 08:00. Or a name, such as @daily.')
 @click.option("--zone", help="The time zone of --cron, such as Europe/Berlin. Default: UTC.")
 @click.option("--every", type=Seconds(above=True), help="A fixed interval, such as 90 or 15m, instead of --cron.")
 @click.option(
@@ -76,6 +76,37 @@ def schedule_command(
     cluster.run(lambda client: check_schedule_name(client, name, queue))
     response = cluster.ask("queue.schedule", name=name, queue=queue, payload=payload, **options)
     cluster.print_response(response, lambda: click.echo(response["next_due"]))
+    if response.get("paused"):
+        warn(f"The schedule `{name}` stays paused: {suggest('queue', 'resume-schedule')} resumes it.")
+
+
+@click.command("pause-schedule")
+@click.argument("name")
+@click.option("--queue", metavar="QUEUE", help="Pause the schedule only if it sends to this queue.")
+@with_cluster_and_json
+def pause_command(cluster: Cluster, name: str, queue: str | None) -> None:
+    """Pause the schedule NAME. It stays paused if it is replaced or declared again."""
+    response = cluster.ask("queue.schedule.pause", name=name, queue=queue)
+    if not response["ok"]:
+        raise _not_found(name, queue, response)
+    cluster.print_response(response, lambda: None)
+
+
+@click.command("resume-schedule")
+@click.argument("name")
+@click.option("--queue", metavar="QUEUE", help="Resume the schedule only if it sends to this queue.")
+@with_cluster_and_json
+def resume_command(cluster: Cluster, name: str, queue: str | None) -> None:
+    """Resume the schedule NAME, and print the next due time. The runs of the pause are skipped."""
+    response = cluster.ask("queue.schedule.resume", name=name, queue=queue)
+    if not response["ok"]:
+        raise _not_found(name, queue, response)
+    cluster.print_response(response, lambda: click.echo(response["next_due"] or NONE))
+
+
+def _not_found(name: str, queue: str | None, response: dict[str, Any]) -> NotFound:
+    subject = "There is" if queue is None else f"The queue `{queue}` has"
+    return NotFound(f"{subject} no schedule `{name}`: {suggest('queue', 'schedules')} shows all.", response)
 
 
 @click.command("unschedule")
@@ -83,11 +114,13 @@ def schedule_command(
 @click.option("--queue", metavar="QUEUE", help="Delete the schedule only if it sends to this queue.")
 @with_cluster_and_json
 def unschedule_command(cluster: Cluster, name: str, queue: str | None) -> None:
-    """Delete the schedule NAME. Messages that it has already sent are kept."""
+    """Delete the schedule NAME. Messages that it has already sent are kept.
+
+    A schedule that workers declare returns while they run. Pause it instead.
+    """
     response = cluster.ask("queue.unschedule", name=name, queue=queue)
     if not response["deleted"]:
-        subject = "There is" if queue is None else f"The queue `{queue}` has"
-        raise NotFound(f"{subject} no schedule `{name}`: {suggest('queue', 'schedules')} shows all.", response)
+        raise _not_found(name, queue, response)
     cluster.print_response(response, lambda: None)
 
 
@@ -98,7 +131,10 @@ def unschedule_command(cluster: Cluster, name: str, queue: str | None) -> None:
 @limit_option()
 @with_cluster_and_json
 def schedules_command(cluster: Cluster, limit: int | None, **filters: Any) -> None:
-    """List the schedules, with their next due time and the outcome of their last run."""
+    """List the schedules, with their next due time and the outcome of their last run.
+
+    DECLARED shows when a worker last declared the schedule. It is empty for one that was made by hand.
+    """
     pages = cluster.pages("queue.schedules", "schedules", limit, page_max=PAGE_MAX, **filters)
 
     def cells_of(page: Page) -> Cells:
@@ -107,13 +143,15 @@ def schedules_command(cluster: Cluster, limit: int | None, **filters: Any) -> No
                 each["name"],
                 each["queue"],
                 f"{each['cron']} {each['zone']}" if each["cron"] else f"every {seconds(each['every'])}",
-                each["next_due"] or NONE,
+                # A node of 0.5.0 sends neither `paused` nor `declared`.
+                "paused" if each.get("paused") else each["next_due"] or NONE,
                 each["last_due"] or NONE,
                 _outcome(each),
+                f"{seconds(round(each['declared_age_s']))} ago" if each.get("declared") else NONE,
             )
             for each in page["schedules"]
         ]
-        return ("NAME", "QUEUE", "WHEN", "NEXT", "LAST", "OUTCOME"), rows
+        return ("NAME", "QUEUE", "WHEN", "NEXT", "LAST", "OUTCOME", "DECLARED"), rows
 
     print_pages(cluster, pages, "schedules", cells_of)
 
@@ -123,4 +161,6 @@ def _outcome(schedule: dict[str, Any]) -> str:
     return f"{outcome} ({skipped:,} skipped in total)" if skipped else outcome
 
 
-COMMANDS: tuple[click.Command, ...] = (schedule_command, schedules_command, unschedule_command)
+COMMANDS: tuple[click.Command, ...] = (
+    schedule_command, schedules_command, pause_command, resume_command, unschedule_command
+)  # fmt: skip

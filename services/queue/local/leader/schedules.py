@@ -220,7 +220,7 @@ def fix_times(schedule: Scheduled, now_ms: int, times: SharedTimes) -> Firing | 
     wrong_ms = CLOCK_WRONG_FOR_INTERVALS_MS if schedule.said.every_ms else CLOCK_WRONG_MS
     settled_ms = now_ms if schedule.settled_ms > now_ms + wrong_ms else schedule.settled_ms
     with suppress(BadTimes):
-        next_ms = times.of(schedule.said).after(settled_ms) or 0
-        if next_ms != schedule.next_ms:
+        next_ms = 0 if schedule.is_paused else times.of(schedule.said).after(settled_ms) or 0
+        if next_ms != schedule.next_ms or (schedule.is_paused and settled_ms != schedule.settled_ms):
             return Firing(schedule.said.name, schedule.revision, (), 0, settled_ms, next_ms)
     return None

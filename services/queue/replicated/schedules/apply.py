@@ -19,7 +19,19 @@ from ..model.commands import Enqueue
 from ..model.messages import new_message
 from ..model.results import ErrorResult, quota
 from ..storage.store import QueueStore
-from .commands import Fire, Firing, Schedule, ScheduleResult, Unschedule, UnscheduleResult
+from . import declarations
+from .commands import (
+    Fire,
+    Firing,
+    PauseSchedule,
+    Prune,
+    PruneResult,
+    ResumeSchedule,
+    Schedule,
+    ScheduleResult,
+    Unschedule,
+    UnscheduleResult,
+)
 from .state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled, Schedules
 
 
@@ -28,13 +40,13 @@ def schedule(store: QueueStore, schedules: Schedules, command: Schedule) -> Sche
     if store.version >= OWN_SCHEDULES_SINCE and (error := name_conflict(schedules, command)) is not None:
         return {**error}
     before = schedules.get(command.name)
-    if before is not None and _times(before.said) == _times(command):
-        spec = replace(command, since_ms=before.said.since_ms, next_ms=before.said.next_ms)
-        if spec == before.said:
-            return {"ok": True, "next_ms": before.next_ms}
-        after = replace(before, said=spec, revision=0)
-    else:
-        after = Scheduled(command, 0, command.since_ms, command.next_ms)
+    declaration = declarations.declared(before, command, store.time_ms) if command.declared else None
+    if command.declared and declaration is None:
+        return {"ok": False, "reason": "superseded"}
+    after = replace(_redefined(before, command), declaration=declaration)
+    if before is not None and after.said == before.said:
+        schedules.put(replace(before, declaration=declaration))
+        return {"ok": True, "next_ms": before.next_ms}
     error = _check_limits(schedules, before, after)
     if error is not None:
         return {**error}
@@ -44,15 +56,28 @@ def schedule(store: QueueStore, schedules: Schedules, command: Schedule) -> Sche
     return {"ok": True, "next_ms": after.next_ms}
 
 
+def _redefined(before: Scheduled | None, command: Schedule) -> Scheduled:
+    """Returns the schedule with the command's definition. The caller sets its revision and its declaration."""
+    if before is not None and _times(before.said) == _times(command):
+        return replace(before, said=replace(command, since_ms=before.said.since_ms, next_ms=before.said.next_ms))
+    after = Scheduled(command, 0, command.since_ms, command.next_ms)
+    if before is not None and command.declared:
+        # The old timing may have fired while this command was on its way. The new one must not repeat that time.
+        after = replace(after, settled_ms=max(command.since_ms, before.settled_ms))
+    return _paused(after) if before is not None and before.is_paused else after
+
+
 def name_conflict(schedules: Schedules, command: Schedule) -> ErrorResult | None:
-    """Returns the error if a schedule of another queue has the command's name."""
-    before = schedules.get(command.name)
-    if before is None or before.said.queue == command.queue:
+    """Returns the error if the command's name belongs to a schedule that the command may not replace."""
+    if (before := schedules.get(command.name)) is None:
         return None
-    detail = (
-        f"The queue `{before.said.queue}` already has a schedule `{command.name}`. "
-        "Choose another name, or unschedule that one first."
-    )
+    if before.said.queue != command.queue:
+        problem = f"The queue `{before.said.queue}` already has a schedule `{command.name}`."
+    elif command.declared and not before.said.declared:
+        problem = f"The schedule `{command.name}` was made by hand, so a declaration does not replace it."
+    else:
+        return None
+    detail = f"{problem} Choose another name, or unschedule that one first."
     return {"ok": False, "reason": "bad_request", "detail": detail}
 
 
@@ -82,6 +107,48 @@ def unschedule(store: QueueStore, schedules: Schedules, command: Unschedule) -> 
     return {"ok": True, "deleted": schedules.remove(command.name)}
 
 
+def prune(store: QueueStore, schedules: Schedules, context: ApplyContext, command: Prune) -> PruneResult:
+    deleted = []
+    context.spend(len(command.names))
+    for name in command.names:
+        if (before := schedules.get(name)) is None or before.declaration is None:
+            continue
+        if (declaration := declarations.undeclared(before.declaration, context.time_ms)) is None:
+            unschedule(store, schedules, Unschedule(name))
+            deleted.append(name)
+        else:
+            schedules.put(replace(before, declaration=declaration))
+    return {"ok": True, "names": deleted}
+
+
+def pause(schedules: Schedules, command: PauseSchedule) -> ScheduleResult:
+    before = schedules.get(command.name)
+    if before is None or command.queue not in ("", before.said.queue):
+        return {"ok": False, "reason": "not_found"}
+    if not before.is_paused:
+        schedules.put(replace(_paused(before), revision=schedules.new_revision()))
+    return {"ok": True}
+
+
+def _paused(before: Scheduled) -> Scheduled:
+    # The leader does not retry a refused run after the pause.
+    outcome = "missed" if before.outcome == "refused" else before.outcome
+    return replace(before, is_paused=True, next_ms=0, outcome=outcome)
+
+
+def resume(schedules: Schedules, command: ResumeSchedule) -> ScheduleResult:
+    before = schedules.get(command.name)
+    if before is None or command.queue not in ("", before.said.queue):
+        return {"ok": False, "reason": "not_found"}
+    if not before.is_paused:
+        return {"ok": True, "next_ms": before.next_ms}
+    # If the schedule has changed meanwhile, the leader checks it at once, and so computes its next due time.
+    next_ms = command.next_ms if command.revision == before.revision else command.since_ms
+    settled_ms, revision = max(before.settled_ms, command.since_ms), schedules.new_revision()
+    schedules.put(replace(before, is_paused=False, revision=revision, settled_ms=settled_ms, next_ms=next_ms))
+    return {"ok": True, "next_ms": next_ms}
+
+
 def fire(
     store: QueueStore, capacity: Capacity, schedules: Schedules, context: ApplyContext, command: Fire
 ) -> CommandResult:
@@ -93,7 +160,8 @@ def fire(
         before = schedules.get(firing.name)
         if before is not None and before.revision == firing.revision:
             revision = schedules.new_revision()
-            schedules.put(_fired(store, capacity, context, before, revision, firing, headers, command.again_ms))
+            after = _fired(store, capacity, context, before, revision, firing, headers, command.again_ms)
+            schedules.put(replace(after, is_paused=before.is_paused, declaration=before.declaration))
     context.spend(len(command.firings))
     return {"ok": True}
 

@@ -22,6 +22,11 @@ class UnscheduleResult(CommandResult, total=False):
     deleted: bool
 
 
+class PruneResult(CommandResult):
+    #: The deleted schedules.
+    names: list[str]
+
+
 class Schedule(Command[ScheduleResult], frozen=True):
     """Creates a schedule, or replaces the schedule with the same name. From log version `OWN_SCHEDULES_SINCE` on, it
     is refused if that schedule belongs to another queue."""
@@ -29,7 +34,7 @@ class Schedule(Command[ScheduleResult], frozen=True):
     OP = "schedule"
     DESCRIPTION = Description("queue.schedule", "name")
     SINCE = 7
-    FIELDS_SINCE: ClassVar = {"group": 9, "dedup_id": 9, "until_started": 21}
+    FIELDS_SINCE: ClassVar = {"group": 9, "dedup_id": 9, "until_started": 21, "declared": 27}
     name: str
     #: The fields of the message; see `Enqueue`.
     queue: str
@@ -49,6 +54,9 @@ class Schedule(Command[ScheduleResult], frozen=True):
     group: str = ""
     dedup_id: str = ""
     until_started: bool = False
+    #: True if a worker declares the schedule (`declarations`). It is refused if a schedule that is not declared has
+    #: the name.
+    declared: bool = False
 
 
 class Unschedule(Command[UnscheduleResult], frozen=True):
@@ -63,6 +71,41 @@ class Unschedule(Command[UnscheduleResult], frozen=True):
     if_version: str = ""
     #: If not empty, a schedule of another queue counts as missing.
     queue: str = ""
+
+
+class PauseSchedule(Command[ScheduleResult], frozen=True):
+    """Stops a schedule until `ResumeSchedule`, even if its definition changes."""
+
+    OP = "pause_schedule"
+    DESCRIPTION = Description("queue.schedule.pause", "name")
+    SINCE = 27
+    name: str
+    #: See `Unschedule.queue`.
+    queue: str
+
+
+class ResumeSchedule(Command[ScheduleResult], frozen=True):
+    """Continues a paused schedule. It skips the due times up to `since_ms`."""
+
+    OP = "resume_schedule"
+    DESCRIPTION = Description("queue.schedule.resume", "name")
+    SINCE = 27
+    name: str
+    #: See `Unschedule.queue`.
+    queue: str
+    since_ms: int = 0
+    #: The first due time after `since_ms`, and the revision of the schedule for which it was computed.
+    next_ms: int = 0
+    revision: int = 0
+
+
+class Prune(Command[PruneResult], frozen=True):
+    """Reports that a worker runs, and does not declare these schedules of its queues (`declarations`)."""
+
+    OP = "prune"
+    DESCRIPTION = Description("queue.schedule.prune", "names")
+    SINCE = 27
+    names: tuple[str, ...]
 
 
 class Firing(NamedTuple):
