@@ -21,8 +21,8 @@ INTERNAL_MEMBERS = frozenset({
     "ClientBase.acquiring", "ClientBase.calls", "ClientBase.new_calls", "ClientBase.see_through",
     "ClientBase.wait_requests", "Draft.body", "Held.guard", "Held.on_closed", "Held.on_lost", "Holder.on_closed",
     "Holder.on_lost", "Lock.for_leading", "Message.check_awaited", "Message.conclude", "Message.end_by",
-    "Message.end_through", "Message.fail", "Message.interrupt", "Message.on_entered", "Message.on_lost",
-    "Message.on_returned", "Message.renew", "Message.renew_through",
+    "Message.end_through", "Message.fail", "Message.interrupt", "Message.is_taken_away", "Message.on_entered",
+    "Message.on_lost", "Message.on_returned", "Message.renew", "Message.renew_through",
 })  # fmt: skip
 #: Classes whose methods are those of another class on the page, or are called only by a framework.
 WITHOUT_MEMBERS = frozenset({

@@ -17,6 +17,7 @@ from typing import Any
 from mufakat._caching.renewing import Renewal
 from mufakat._runtime.threads import LoopPortal, Threads
 from mufakat._working.loop_watch import LoopWatch
+from mufakat._working.run import Run
 
 from .world import World
 
@@ -94,6 +95,8 @@ def threads_of(world: World) -> Iterator[None]:
             pools.enter_context(replaced(pool, submit=_switch_by_loop(world.loop, submit_there, pool.submit)))
         start_thread = _switch_by_loop(world.loop, lambda _: None, LoopWatch.start_thread)
         pools.enter_context(replaced(LoopWatch, start_thread=start_thread))
+        can_start = _switch_by_loop(world.loop, lambda _: False, Run.can_start_processes)
+        pools.enter_context(replaced(Run, can_start_processes=can_start))
         pools.enter_context(replaced(Renewal, watch=_switch_by_loop(world.loop, lambda _: None, Renewal.watch)))
         yield
 

@@ -143,7 +143,7 @@ async def test_a_client_without_middleware_runs_none_of_its_code(scripted, monke
         await client.queue("q").send_many([1])
 
     assert [{"queue": "q", "payload": 1}] == [each.body for each in node.of("queue.push")]
-    assert hooks.around_job((), 1) is hooks.around_job((), 2)
+    assert hooks.around((), 1) is hooks.around((), 2)
 
 
 class Undecorated(Middleware):

@@ -12,7 +12,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from ._working.job_runner import current_message
+    from ._runtime.to_thread import to_thread
+    from ._working.current import current_message
     from .backoff import Backoff
     from .batches import Batch, BatchStatus, Member
     from .caches import Cache, Change, Versioned
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from .middleware import Middleware, Send
     from .moves import Move
     from .outcomes import Outcome, Reject, Snooze
+    from .processes import Processes
     from .queue_admin import DeadLetter, DeadLetters, GroupLimits
     from .queues import Queue, Queues, Worker
     from .schedules import Schedule
@@ -82,6 +84,7 @@ __all__ = [
     "Outcome",
     "OutcomeUnknown",
     "Overloaded",
+    "Processes",
     "Queue",
     "Queues",
     "Refused",
@@ -96,11 +99,13 @@ __all__ = [
     "Worker",
     "connect",
     "current_message",
+    "to_thread",
 ]
 
 #: The names of the imports above, by module. Each module is imported on first use, so that a command starts quickly.
 _NAMES = {
-    "_working.job_runner": "current_message",
+    "_runtime.to_thread": "to_thread",
+    "_working.current": "current_message",
     "backoff": "Backoff",
     "batches": "Batch BatchStatus Member",
     "caches": "Cache Change Versioned",
@@ -114,6 +119,7 @@ _NAMES = {
     "middleware": "Middleware Send",
     "moves": "Move",
     "outcomes": "Outcome Reject Snooze",
+    "processes": "Processes",
     "queue_admin": "DeadLetter DeadLetters GroupLimits",
     "queues": "Queue Queues Worker",
     "schedules": "Schedule",

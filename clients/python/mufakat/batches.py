@@ -16,7 +16,7 @@ from ._runtime.awaiting import methods_must_be_awaited
 from ._values.arguments import seconds, several_payloads, text
 from ._values.conversion import check_type
 from ._values.forms import BATCH_MAX, from_stored
-from ._working.job_runner import calling_job
+from ._working.current import calling_job
 from .errors import JobNotFound, MufakatError, Refused, ResultMissing
 from .jobs import Job, JobState
 from .messages import END_SECONDS, Draft, Message

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterable, Sequence
+from contextlib import closing
 from typing import TYPE_CHECKING, Any, overload
 
 from ._client.base import TIMEOUT_SECONDS, ClientBase
 from ._consuming.source import source_of
 from ._queueing.sending import send_all
 from ._runtime.awaiting import methods_must_be_awaited
+from ._runtime.threads import Threads
+from ._working.idle import JOBS_MAX, run_until_idle
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
 from .batches import BATCH_KEEP_SECONDS, Batch, BatchBlock, Finals, current_batch
@@ -18,11 +21,13 @@ from .caches import Cache
 from .locks import Lock
 from .messages import RETRY, Draft
 from .middleware import Middleware
+from .outcomes import Outcome
 from .queues import Queue, Queues
 
 if TYPE_CHECKING:
     # A union needs `TypeForm`. Older type checkers lack it, so a class has an overload of its own.
-    from typing_extensions import TypeForm
+    from contextlib import closing
+from typing_extensions import TypeForm
 
 
 @methods_must_be_awaited
@@ -118,7 +123,7 @@ class Client(ClientBase):
 
         Args:
             type: the type of its payloads, such as a dataclass or a union of tagged `msgspec.Struct` classes. A send
-                of another value raises `TypeError`, and a received message of another type becomes a dead letter.
+                of another value raises `TypeError`, and a received message of another type fails its attempt.
             visibility: seconds after which a received message is redelivered if this process dies. The timeout is
                 extended automatically while the process works on the message. The default is the queue's setting.
             retry: the redelivery delays and the maximum number of attempts, for workers and `with message` blocks.
@@ -277,16 +282,31 @@ class Client(ClientBase):
         the program has five seconds to exit.
 
         Args:
-            drain: seconds that running jobs get after `stop` or SIGTERM, or after a job has failed with `sys.exit`.
+            drain: seconds that running jobs get after `stop` or SIGTERM.
             stop: makes this call drain and return. It waits for threads even after the drain time.
 
         Raises:
             RuntimeError: no worker is registered.
             MufakatError: access to a queue was denied, or no node was reachable at the start.
-            SystemExit: a job has called `sys.exit`. Or SIGTERM has arrived, and all workers of the process have
-                drained; the code is then 143.
+            ChildProcessError: the child processes of a worker cannot start. The other jobs have drained.
+            SystemExit: SIGTERM has arrived, and all workers of the process have drained. The code is 143.
         """
         await Run(self, self.workers, drain).run_until(stop)
+
+    async def run_until_idle(self, *, max_jobs: int = JOBS_MAX) -> list[Outcome]:
+        """For tests: runs the ready jobs of all workers one at a time, including those that the jobs send.
+
+        It does not wait for a delayed message or a retry, and starts no child process. A function without `async`
+        runs in a thread, because it must not block the event loop.
+
+        Returns:
+            The outcome of each job, in order. A failed job raises no error here; its outcome has the `error`.
+
+        Raises:
+            RuntimeError: no worker is registered, or further jobs are ready after `max_jobs`.
+        """
+        with closing(Threads(1, "mufakat runs a job")) as threads:
+            return await run_until_idle(self, threads, max_jobs)
 
 
 def connect(

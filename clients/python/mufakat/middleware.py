@@ -8,7 +8,7 @@ from .messages import Message
 
 
 class Middleware:
-    """Wraps each send and each job of a client. Override one or both methods, and pass an instance to `connect`::
+    """Wraps each send and each job of a client. Override any methods, and pass an instance to `connect`::
 
         class Tenant(mufakat.Middleware):
             @contextmanager
@@ -16,9 +16,9 @@ class Middleware:
                 send.headers["tenant"] = tenant.get()
                 yield
 
-    The same class serves both clients, and workers with and without `async`. Its methods may run in the client's
-    event loop, so they must not block. They share their context variables with the sender or the job. The first
-    middleware of the list is the outermost.
+    The same class serves both clients, and all kinds of workers. `around_send` and `around_job` may run in the
+    client's event loop, so they must not block. They share their context variables with the sender or the job, but
+    not with a child process. The first middleware of the list is the outermost.
 
     A middleware only observes. If it raises an error, that error is logged, and the send or the job continues. It
     cannot suppress an error either.
@@ -34,8 +34,16 @@ class Middleware:
         return nullcontext()
 
     def around_job(self, message: Message[Any], /) -> AbstractContextManager[object]:
-        """Returns a context manager that encloses one call of a worker function, and sees its exception.
+        """Returns a context manager that encloses one attempt of a job, and sees its exception.
 
         At its exit, `message.outcome` says what happens to the message.
+        """
+        return nullcontext()
+
+    def around_call(self, message: Message[Any], /) -> AbstractContextManager[object]:
+        """Returns a context manager that encloses the worker function in its own task, thread or child process.
+
+        Use it for thread-local state, such as a database connection. It runs inside `around_job`, which can pass
+        values to it in `message.notes`. Each child process gets a copy of this object, made with `pickle`.
         """
         return nullcontext()

@@ -17,6 +17,9 @@ from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
 from .messages import Message
 from .middleware import Middleware, Send
 
+#: The name of the job's trace in `Message.notes`.
+_NOTE = "mufakat.trace"
+
 
 class Tracing(Middleware):
     """Records a span for each send, and a span for each job as its child.
@@ -60,12 +63,30 @@ class Tracing(Middleware):
         token = context.attach(sender)
         try:
             with self._span("process", SpanKind.CONSUMER, message.queue, attributes, links) as span:
+                message.notes[_NOTE] = carrier = {}
+                propagate.inject(carrier)
                 try:
                     yield
                 finally:
                     _record_outcome(span, message)
         finally:
             context.detach(token)
+
+    @contextmanager
+    def around_call(self, message: Message[Any], /) -> Iterator[None]:
+        # A task or a thread already has the job's span. A child process continues the trace from its id.
+        if trace.get_current_span().get_span_context().is_valid:
+            yield
+            return
+        token = context.attach(propagate.extract(message.notes.get(_NOTE, {})))
+        try:
+            yield
+        finally:
+            context.detach(token)
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A child process needs no tracer, and `pickle` cannot copy one."""
+        return {name: value for name, value in vars(self).items() if name != "_tracer"}
 
     def _span(
         self, operation: str, kind: SpanKind, queue: str | None, attributes: dict[str, Any], links: list[Link]

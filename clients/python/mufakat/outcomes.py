@@ -110,7 +110,7 @@ def _rejection_of(error: BaseException) -> str:
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, ExceptionGroup):
+    if isinstance(error, BaseExceptionGroup):
         for each in error.exceptions:
             yield from _leaves(each)
     else:

@@ -20,7 +20,7 @@ from ._values.conversion import check_type
 from ._values.forms import BATCH_MAX, batches, checked_batches
 from ._values.parts import check_parts
 from ._values.payload_types import OF_THE_QUEUE, received_type, stored_payload
-from ._working.annotations import ANNOTATION, check_annotation, check_runs, payload_type
+from ._working.annotations import ANNOTATION, check_annotation, check_importable, check_runs, payload_type
 from ._working.handler import Handler
 from ._working.run import DRAIN_SECONDS, Run
 from .backoff import Backoff
@@ -28,6 +28,7 @@ from .errors import JobNotFound
 from .jobs import KEEP_SECONDS, Job
 from .messages import RETRY, Consumer, Draft, Message, Source
 from .moves import Moving
+from .processes import Processes
 from .queue_admin import Administering, DeadLetters
 from .schedules import Scheduling
 
@@ -77,7 +78,7 @@ class Receiving[Carried = Any]:
                     await deliver(message.payload)
 
         Args:
-            type: the payload type, if the queue has none. A message that does not match it becomes a dead letter.
+            type: the payload type, if the queue has none. A message that does not match it fails its attempt.
             concurrency: the maximum number of messages that are received but not yet acked, nacked or rejected. To
                 process them concurrently, start a task for each message or use `worker`. Otherwise they wait in
                 this client, and can start faster than the queue's `per_second`.
@@ -105,7 +106,7 @@ class Receiving[Carried = Any]:
         the message is redelivered only after its visibility timeout.
 
         Args:
-            type: the payload type, if the queue has none. A message that does not match it becomes a dead letter.
+            type: the payload type, if the queue has none. A message that does not match it fails its attempt.
             wait: seconds to wait for a message.
 
         Returns:
@@ -154,6 +155,7 @@ class Receiving[Carried = Any]:
         retry: Backoff | None = RETRY,
         concurrency: int = 8,
         timeout: float | None = None,
+        processes: bool | Processes = False,
     ) -> Callable[[WorkerFunction[Carried, Arguments]], Worker[Arguments]]: ...
 
     def worker(
@@ -165,6 +167,7 @@ class Receiving[Carried = Any]:
         retry: Backoff | None = RETRY,
         concurrency: int = 8,
         timeout: float | None = None,
+        processes: bool | Processes = False,
     ) -> Any:
         """Registers a function as a worker. `Client.run` then calls it with the payload of each message::
 
@@ -177,26 +180,27 @@ class Receiving[Carried = Any]:
 
         Args:
             type: the type to convert each payload to, or `Any` for plain JSON. A message that does not match it
-                becomes a dead letter. The default is the queue's type. Without one, it is the annotation of the
-                function's first parameter. A message that does not match that annotation fails its attempt, and is
-                retried.
+                fails its attempt. The default is the queue's type, or else the annotation of the function's first
+                parameter.
             retry: the redelivery delays and the maximum number of attempts. With None, the queue's settings apply.
                 The default is the `retry` of `Client.queue` or `Client.queues`.
             concurrency: the maximum number of concurrent calls.
-            timeout: seconds after which an `async` function is cancelled, and its attempt fails. A thread cannot be
-                stopped, so its stack is logged, and its own outcome counts.
+            timeout: seconds after which an `async` function or a child process is stopped, and its attempt fails. A
+                thread cannot be stopped, so its stack is logged, and its own outcome counts.
+            processes: True runs each job in one of `concurrency` child processes, which import the function by its
+                name. A `Processes` object also says when a child is replaced.
 
         Raises:
             TypeError: the function is a generator function, no payload can have its type, its annotation cannot be
-                read or contradicts the queue's type, or another worker of this client takes a different type from
-                the queue.
+                read or contradicts the queue's type, another worker of this client takes a different type from
+                the queue, or a child process could not import the function.
         """
         concurrency_of(concurrency)
         retry = self._retry if retry is RETRY else _retry_of(retry)
 
         def make[**Arguments](function: Callable[Arguments, Any]) -> Worker[Arguments]:
             assert isinstance(self, Queue | Queues), "`Receiving` has no other subclass"
-            worker = Worker(self, function, type, retry, concurrency, timeout)
+            worker = Worker(self, function, type, retry, concurrency, timeout, processes)
             for other in self.client.workers:
                 worker._handler.check_beside(other)
             self.client.workers.append(worker._handler)
@@ -425,6 +429,14 @@ def _retry_of(retry: Backoff | None) -> Backoff | None:
     return retry
 
 
+def _processes_of(processes: bool | Processes) -> Processes | None:
+    if not isinstance(processes, bool | Processes):
+        raise TypeError(
+            f"`processes` is {processes!r}, but must be True or a `Processes`. `concurrency` is their number."
+        )
+    return Processes() if processes is True else processes or None
+
+
 def _option_fields(
     delay: float,
     at: datetime | None,
@@ -480,8 +492,8 @@ class Worker[**Arguments]:
 
     A message is acknowledged when the function returns. If the job has a `keep`, the return value is its result. If
     the function raises, the message is redelivered after a delay, or becomes a dead letter after the last attempt.
-    Raising `Hold` also delays other messages. A function without `async` runs in a thread. Calling the worker object
-    calls the function directly.
+    Raising `Hold` also delays other messages. A function without `async` runs in a thread, unless the worker has
+    `processes`. Calling the worker object calls the function directly.
     """
 
     def __init__(
@@ -492,6 +504,7 @@ class Worker[**Arguments]:
         retry: Backoff | None,
         concurrency: int,
         timeout: float | None = None,
+        processes: bool | Processes = False,
     ) -> None:
         #: The `Queue` or `Queues` that has created this worker.
         self.queue: Queue | Queues = queue
@@ -503,13 +516,14 @@ class Worker[**Arguments]:
         check_runs(function, self.__name__)
         if type is ANNOTATION and queue._type is Any:
             type = payload_type(function, self.__name__)
-            is_inferred = type is not Any
         else:
-            type, is_inferred = received_type(OF_THE_QUEUE if type is ANNOTATION else type, queue._type), False
+            type = received_type(OF_THE_QUEUE if type is ANNOTATION else type, queue._type)
         if queue._type is not Any:
             check_annotation(function, self.__name__, type)
+        if (children := _processes_of(processes)) is not None:
+            check_importable(function, self.__name__)
         self._handler: Handler = Handler(
-            self.__name__, function, queue._source, queue._visibility, type, is_inferred, retry, concurrency, timeout
+            self.__name__, function, queue._source, queue._visibility, type, retry, concurrency, timeout, children
         )
 
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any:

@@ -37,6 +37,7 @@ from ._sync.queues import Queues as Queues
 from ._sync.queues import current_message as current_message
 from ._values.arguments import several
 from ._working.blocking import run_blocking
+from ._working.idle import JOBS_MAX, CallingThread, run_until_idle
 from ._working.run import DRAIN_SECONDS
 from .backoff import Backoff
 from .batches import BATCH_KEEP_SECONDS, Finals
@@ -56,6 +57,7 @@ from .middleware import Send as Send
 from .outcomes import Outcome as Outcome
 from .outcomes import Reject as Reject
 from .outcomes import Snooze as Snooze
+from .processes import Processes as Processes
 from .queue_admin import DeadLetter as DeadLetter
 from .queue_admin import GroupLimits as GroupLimits
 from .queues import Dedup as Dedup
@@ -248,6 +250,16 @@ class Client:
         `mufakat.Client.run` describes SIGTERM, `drain` and `stop`, which is a `threading.Event` here.
         """
         run_blocking(self._portal, self._client, drain, stop)
+
+    def run_until_idle(self, *, max_jobs: int = JOBS_MAX) -> list[Outcome]:
+        """For tests: runs the ready jobs in the calling thread, so that they see the test's database transaction.
+
+        An `async` function runs in the client's event loop. See `mufakat.Client.run_until_idle`.
+        """
+        thread = CallingThread()
+        return self._portal.run_with(
+            lambda ask: run_until_idle(self._client, thread.woken_by(ask), max_jobs), thread.work
+        )
 
     def close(self) -> None:
         """Releases held locks, finishes pending background requests, and disconnects.

@@ -164,5 +164,7 @@ def _run(client: mufakat.Client | mufakat.sync.Client, target: str, names: Seque
         if error.reason == "unauthenticated":
             raise CommandFailed(f"The cluster requires a valid token. Pass `token=` to `{target}`.") from error
         raise to_command_error(error) from error
+    except ChildProcessError as error:
+        raise CommandFailed(str(error)) from error
     except ValueError as error:
         raise BadUsage(str(error)) from error

@@ -266,7 +266,7 @@ def test_forked_child_of_a_job_has_the_handlers_of_the_application(start):
 @pytest.mark.parametrize("words", [(), ("--reload",)])
 @pytest.mark.parametrize("connect", ["mufakat.connect", "mufakat.sync.connect"])
 def test_copy_of_ctrl_c_does_not_abandon_a_thread(start, queue, connect, words):
-    text = "mufakat._working.handler.WAIT_NOTICE_SECONDS = 0.01"
+    text = "mufakat._working.local_caller.WAIT_NOTICE_SECONDS = 0.01"
     with start(text, *words, connect=connect, function="wait") as process:
         wait_for(process, "began")
         process.stop(signal.SIGINT)

@@ -12,8 +12,8 @@ from tests.cluster.tools import wait_until
 from tests.library.adapters import Process
 
 #: A kind such as `celery threads` names another pool than the default.
-#: The library has two kinds: `async def` jobs with `mufakat`, and threads with `mufakat.sync`.
-LIBRARY = ("async", "sync")
+#: The library has three kinds: `async def` jobs with `mufakat`, and threads or processes with `mufakat.sync`.
+LIBRARY = ("async", "sync", "processes")
 FRAMEWORKS = ("celery", "taskiq")
 KINDS = (*LIBRARY, "command", *FRAMEWORKS)
 

@@ -72,7 +72,7 @@ async def async_job(job):
 
 def register(client, function):
     queue = client.queue(QUEUE, visibility=VISIBILITY)
-    queue.worker(type=Job, concurrency=CONCURRENCY)(function)
+    queue.worker(type=Job, concurrency=CONCURRENCY, processes=KIND == "processes")(function)
 
 
 async def run_async():
@@ -87,7 +87,7 @@ elif KIND == "async":
     import mufakat
 
     asyncio.run(run_async())
-elif KIND == "sync":
+elif KIND in ("sync", "processes") and __name__ == "__main__":
     import mufakat.sync
 
     with mufakat.sync.connect(NODE) as client:

@@ -15,7 +15,7 @@ import mufakat.sync
 from mufakat._client import base
 from mufakat._consuming import consumer
 from mufakat._runtime.signal_copies import COPY_SECONDS
-from mufakat._working import handler
+from mufakat._working import local_caller
 from tests.helpers import WITHIN_SECONDS
 from tests.library.queue_tools import working
 from tests.library.scripted import LATE, concurrently, given, scripted
@@ -77,7 +77,7 @@ async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
 @pytest.mark.parametrize("fails", [False, True])
 async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fails, monkeypatch, caplog):
     """Regression: the message was requeued immediately, so another worker processed it concurrently."""
-    monkeypatch.setattr(handler, "WAIT_NOTICE_SECONDS", 0.1)
+    monkeypatch.setattr(local_caller, "WAIT_NOTICE_SECONDS", 0.1)
     began, may_end = Event(), Event()
 
     def work(_: int) -> None:
@@ -104,9 +104,9 @@ async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fail
 WORKS = """
 import asyncio, os, sys
 import mufakat, mufakat.sync
-from mufakat._working import handler
+from mufakat._working import local_caller
 
-handler.WAIT_NOTICE_SECONDS = 0.1
+local_caller.WAIT_NOTICE_SECONDS = 0.1
 _, kind, address, queue = sys.argv
 mk = (mufakat if kind == "asyncio" else mufakat.sync).connect(address)
 
@@ -205,26 +205,6 @@ async def test_async_worker_that_calls_the_sync_client_gets_a_helpful_error():
             await running
 
 
-async def test_sys_exit_in_a_worker_ends_the_program():
-    """Regression: the client's event loop thread ended, and all callers waited for it forever."""
-
-    def run() -> object:
-        """Returns the exit code, because a future cannot pass `SystemExit` to the waiting task."""
-        with mufakat.sync.connect(node.address) as client:
-            client.queue("q").worker(lambda _: sys.exit("bad configuration"))
-            try:
-                client.run()
-            except SystemExit as end:
-                return end.code
-        return None
-
-    async with scripted() as (_, node):
-        running = asyncio.create_task(asyncio.to_thread(run))
-        await node.deliver(7)
-
-        assert "bad configuration" == await running
-
-
 @pytest.mark.parametrize(("code", "reason"), [(2, "SystemExit: 2"), (0, None), (None, None)])
 async def test_sys_exit_in_a_with_block_is_a_failure_unless_its_code_is_0(code, reason):
     async with scripted(queue_deq=given()) as (client, node):
@@ -249,19 +229,6 @@ async def test_sys_exit_in_a_signal_handler_of_the_program_is_no_failure(on_sign
             signal.signal(signal.SIGTERM, before)
 
         assert node.values_of("queue.nack", "delay") == [0]
-
-
-async def test_sys_exit_in_the_last_attempt_makes_a_dead_letter_and_leaves_run():
-    async def leave(_: int) -> None:
-        sys.exit(2)
-
-    async with scripted() as (client, node):
-        client.queue("q").worker(retry=mufakat.Backoff(max_attempts=1))(leave)
-        async with concurrently(node.deliver(1)):
-            with pytest.raises(SystemExit, match="2"):
-                await client.run()
-
-        assert node.values_of("queue.reject", "reason") == ["SystemExit: 2"]
 
 
 async def test_current_message_is_that_of_the_calling_thread():

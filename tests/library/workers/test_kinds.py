@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 OURS = (*LIBRARY, "command")
 #: How each kind reports that SIGTERM has stopped it.
-TERMINATED = {"async": 143, "sync": 143, "command": 143, "celery": 0, "taskiq": 0}
+TERMINATED = {"async": 143, "sync": 143, "processes": 143, "command": 143, "celery": 0, "taskiq": 0}
 
 
 def kinds(*names, at_night=()):
@@ -37,13 +37,17 @@ def workers(request, node, tmp_path):
 def test_undecodable_message_becomes_a_dead_letter_with_a_reason(workers):
     bad = UNDECODABLE[workers.kind]
     workers.queue.send_many([*bad, workers.job("good")])
+    # The library retries a payload of another type, because a newer worker may know it.
+    deliveries = 2 if workers.kind in LIBRARY else 1
+    workers.queue.configure(max_deliveries=2, retry_delay=0.01)
 
     with workers.start(concurrency=1):
         workers.wait_for_stats(dead=len(bad), acknowledged_total=1)
 
     assert workers.events() == {"start good": 1, "end good": 1}
-    for letter, payload in zip(workers.messages("dead"), bad, strict=True):
-        assert (letter["payload"], letter["deliveries"]) == (payload, 1)
+    letters = sorted(workers.messages("dead"), key=lambda each: int(each["msg_id"]))
+    for letter, payload in zip(letters, bad, strict=True):
+        assert (letter["payload"], letter["deliveries"]) == (payload, deliveries)
         assert re.search("cannot be decoded|does not match the type|is not a Celery task", letter["failed"]["reason"])
 
 
@@ -77,9 +81,11 @@ def test_job_that_calls_sys_exit_fails_alone(workers):
         workers.let_jobs_finish()
         workers.wait_for_stats(in_flight=0)
         if workers.kind in LIBRARY:
-            assert worker.wait(30) == 2
+            workers.send("later")
+            workers.wait_for("end later")
+            assert "SystemExit: 2" in worker.output()
 
-    assert workers.events() == {"start good": 1, "end good": 1, "start bad": 1}
+    assert {"start good": 1, "end good": 1, "start bad": 1}.items() <= workers.events().items()
     if workers.kind != "taskiq":
         (letter,) = workers.messages("dead")
         assert re.search(r"SystemExit: 2|exit ?code 2|SystemExit\(2\)", letter["failed"]["reason"])
@@ -202,7 +208,7 @@ def test_jobs_that_block_the_event_loop_run_once(workers, does):
     assert workers.events() == {f"{event} {number}": 1 for event in ("start", "end") for number in range(20)}
     assert workers.queue.stats()["redelivered_total"] == 0
     (warning,) = re.findall(".*blocks the event loop.*", worker.output())
-    assert "async_job" in warning and "asyncio.to_thread" in warning
+    assert "async_job" in warning and "mufakat.to_thread" in warning
 
 
 # Schedules

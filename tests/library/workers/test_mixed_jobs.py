@@ -4,6 +4,8 @@ from collections import Counter
 
 import pytest
 
+import mufakat.sync
+from tests.library.workers import process_story
 from tests.library.workers.mixed_jobs import KINDS, played, problems_of
 
 pytestmark = pytest.mark.long
@@ -35,3 +37,31 @@ def test_each_message_ends_as_its_jobs_ask_with_more_seeds(first):
 
     assert [] == [(kind, each) for kind in ("async", "thread") for each in OUTCOMES if not counts[kind, each]]
     assert any(counts[kind, "lost"] for kind in KINDS)
+
+
+def check_with_processes(seeds, node, key, folder) -> Counter[str]:
+    counts: Counter[str] = Counter()
+    with mufakat.sync.connect(node) as client:
+        for seed in seeds:
+            (own := folder / str(seed)).mkdir()
+            story = process_story.Story(own)
+            story.play(seed, client.queue(f"{key}-{seed}"), node)
+            assert [] == [*process_story.problems_of(story)], f"seed {seed}"
+            counts += story.counts()
+    return counts
+
+
+@pytest.mark.cluster
+def test_jobs_in_processes_keep_their_limits_and_attempts_despite_kills(node, key, tmp_path):
+    counts = check_with_processes([0], node, key, tmp_path)
+
+    assert [] == [each for each in process_story.FAULTS if not counts[each]]
+
+
+@pytest.mark.cluster
+@pytest.mark.nightly
+@pytest.mark.parametrize("first", [1, 9])
+def test_jobs_in_processes_with_more_seeds(first, node, key, tmp_path):
+    counts = check_with_processes(range(first, first + 8), node, key, tmp_path)
+
+    assert [] == [each for each in process_story.STEPS if not counts[each]]

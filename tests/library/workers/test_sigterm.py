@@ -107,10 +107,10 @@ def test_run_without_stop_warns_outside_the_main_thread(caplog, nowhere, stop, w
 @pytest.mark.long
 def test_sync_run_still_waits_for_its_threads_after_a_copy_of_ctrl_c(started):
     text = """
-        from mufakat._working import handler
+        from mufakat._working import local_caller
         import logging
 
-        mk, is_waiting, handler.WAIT_NOTICE_SECONDS = mufakat.sync.connect(NODE), threading.Event(), 0.01
+        mk, is_waiting, local_caller.WAIT_NOTICE_SECONDS = mufakat.sync.connect(NODE), threading.Event(), 0.01
         logging.getLogger("mufakat").addFilter(lambda _: is_waiting.set())
         signal.signal(signal.SIGINT, signal.default_int_handler)
 

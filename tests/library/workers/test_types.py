@@ -139,14 +139,15 @@ async def test_annotation_may_name_a_class_of_the_enclosing_function_that_the_wo
     assert [True] == seen
 
 
-async def test_payload_that_does_not_match_the_annotation_fails_only_its_attempt(seen):
+@pytest.mark.parametrize("options", [{}, {"type": Paid}], ids=["annotation", "type"])
+async def test_payload_that_does_not_match_fails_only_its_attempt(seen, options):
     def work(event: Paid) -> None:
         seen.append(event)
 
-    async with working(work) as (running, node):
+    async with working(work, **options) as (running, node):
         reason = (await node.wait_asked("queue.nack")).body["reason"]
 
-        assert "does not match the annotation" in reason and "type=Any" in reason
+        assert "does not match the type" in reason and "Paid" in reason
         assert not seen and not node.of("queue.reject") and not running.done()
 
 

@@ -19,6 +19,8 @@ from ..errors import OutcomeUnknown, Refused, error_of
 
 #: `Calls.ask`, or a function like it.
 Ask = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
+#: A method of a middleware.
+Hook = Callable[[Any], AbstractContextManager[object]]
 
 #: The field of a new message with the headers of a middleware. They do not count for an idempotency key.
 _ADDED = "trace_headers"
@@ -60,7 +62,7 @@ def middleware_of(middleware: Iterable[Hooks]) -> tuple[Hooks, ...]:
         raise TypeError(f"`middleware` is {middleware!r}, but must be a list.")
     found = tuple(middleware)
     for each in found:
-        for name in ("around_send", "around_job"):
+        for name in ("around_send", "around_job", *(["around_call"] if hasattr(each, "around_call") else [])):
             if isinstance(each, type) or not callable(hook := getattr(each, name, None)):
                 raise TypeError(f"`middleware` contains {each!r}, but needs instances of `mufakat.Middleware`.")
             inner = inspect.unwrap(hook)
@@ -73,9 +75,9 @@ def middleware_of(middleware: Iterable[Hooks]) -> tuple[Hooks, ...]:
     return found
 
 
-def around_job(middleware: Sequence[Hooks], message: object) -> AbstractContextManager[object]:
-    """Enters the middleware for the call of a worker function. Use the result in a `with` at once."""
-    return _entered([each.around_job for each in middleware], message) if middleware else _NO_MIDDLEWARE
+def around(hooks: Sequence[Hook], message: object) -> AbstractContextManager[object]:
+    """Enters methods of the middleware for a job. Use the result in a `with` at once."""
+    return _entered(hooks, message) if hooks else _NO_MIDDLEWARE
 
 
 async def ask_observed(
@@ -132,7 +134,7 @@ async def _ask_either(
     return answer
 
 
-def _entered(hooks: Iterable[Callable[[Any], AbstractContextManager[object]]], subject: object) -> ExitStack:
+def _entered(hooks: Iterable[Hook], subject: object) -> ExitStack:
     with ExitStack() as stack:
         for hook in hooks:
             check = AwaitCheck()

@@ -90,7 +90,7 @@ class Consumer(Holder):
         client.holders[self] = None
 
     async def next(self, kind: Any) -> Message[Any]:
-        """Returns the next message. Messages whose payload is not of type `kind` become dead letters."""
+        """Returns the next message. Messages whose payload is not of type `kind` fail their attempt."""
         if self._count < self._concurrency or self._has_hinted:
             return await self._next(kind)
         hint = self.loop.call_later(FORGOTTEN_SECONDS, self._hint)
@@ -112,9 +112,9 @@ class Consumer(Holder):
             message = self._waiting.popleft() if self._waiting else await receive()
             if message is None or message.lost:
                 continue
-            mismatch = _convert_payload(message, kind)
+            mismatch = _mismatch_of(message, kind)
             if mismatch is not None:
-                await message.reject(reason=mismatch)
+                await message.fail(mismatch)
             elif self.is_nested and self.isolation.is_in_handler:
                 # Check `is_in_handler` again, because the outer handler may have ended during the wait.
                 return self._begin(message)
@@ -162,19 +162,19 @@ class Consumer(Holder):
             self._is_awaited = False
 
     async def take(self, kind: Any, count: int, wait: float) -> list[Message[Any]]:
-        """Returns up to `count` messages. Messages whose payload is not of type `kind` become dead letters."""
+        """Returns up to `count` messages. Messages whose payload is not of type `kind` fail their attempt."""
         until_s = self.loop.time() + wait
         while True:
             # Cap the remaining time at `wait`. A rounding error could make it exceed the node's maximum wait.
             messages = await self._take(count, min(wait, max(until_s - self.loop.time(), 0.0)))
             fitting = []
             for message in messages:
-                mismatch = _convert_payload(message, kind)
+                mismatch = _mismatch_of(message, kind)
                 if mismatch is None:
                     fitting.append(message)
                 else:
-                    # Reject in the background: a cancellation during an await would lose the other messages.
-                    self.client.background.start(message.reject(reason=mismatch), f"mufakat rejects {message!r}")
+                    # A cancellation during an await would lose the other messages.
+                    self.client.background.start(message.fail(mismatch), f"mufakat requeues {message!r}")
             if fitting or not messages:
                 return [*map(self._begin, fitting)]
 
@@ -394,13 +394,23 @@ class Consumer(Holder):
             raise errors[0]
 
 
-def _convert_payload(message: Message[Any], kind: Any) -> str | None:
-    """Converts the payload to `kind`. Returns None on success, otherwise the reason for rejecting the message."""
+def convert_payload(message: Message[Any], kind: Any) -> TypeError | None:
+    """Converts the payload to `kind`. Returns the error if it does not match.
+
+    That only fails the attempt, because a newer consumer may know the payload's type.
+    """
     try:
         message.payload = from_stored(message.payload, kind)
         return None
     except Exception as error:
         # A `__post_init__` or a validator may raise any error.
         detail = str(error) if isinstance(error, msgspec.ValidationError) else reason_of(error)
-        logger.error("%r does not match the type %s, and becomes a dead letter: %s", message, kind, detail)
-        return f"the payload does not match the type {kind}: {detail}"
+        return TypeError(f"The payload does not match the type {kind!r}: {detail}")
+
+
+def _mismatch_of(message: Message[Any], kind: Any) -> str | None:
+    """Like `convert_payload`, but logs the error, and returns it as the reason for a nack."""
+    if (error := convert_payload(message, kind)) is None:
+        return None
+    logger.error("%r has failed: %s", message, error)
+    return reason_of(error)

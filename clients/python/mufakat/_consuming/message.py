@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -26,7 +26,7 @@ from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 from ..holds import Scope, hold_seconds, scope_of
 from ..outcomes import SUCCEEDED, Kind, Outcome, outcome_of, without_surrogates
 from ..outcomes import reason_of as reason_of
-from .progress import ProgressReports
+from .progress import ProgressReports, encoded_progress
 from .results import REASON_MAX as REASON_MAX
 from .results import missing_fields, result_fields
 
@@ -116,6 +116,7 @@ class Message[Payload]:
         batch, member: the name of its batch and its key there, or None. A final job has no key.
         source, failure: in a dead-letter queue, the queue in which the job has failed and the reason, or None.
         is_suspect: True if earlier deliveries ended without a response, so the message may crash its consumers.
+        notes: values that a middleware passes from `around_job` to `around_call`. They are not stored.
         outcome: the `Outcome` of its job, or None until the job ends. Only a middleware sees the outcome's `error`.
     """
 
@@ -141,9 +142,11 @@ class Message[Payload]:
         self.is_suspect: bool = "suspect" in told
         self._consumer = consumer
         self._has_ended = False
-        self._lost = False
+        self._lost = self._was_requeued = False
         #: True while the message is cancelled, and still has its place in the queue.
         self._is_cancelled = False
+        #: True once the exiting process has left the message to its timeout.
+        self._is_left = False
         #: `taken` means that the program has the message, but may never say when its work on it has ended.
         self.stage: Literal["buffered", "taken", "running"] = "buffered"
         #: True while the consumer extends the message and counts it towards its concurrency.
@@ -165,6 +168,7 @@ class Message[Payload]:
         self._body: Body | None = None
         self._await_check: AwaitCheck | None = None
         self.outcome: Outcome | None = None
+        self.notes: dict[str, Any] = {}
         #: True once the program has entered a `with` block that will settle the message.
         self.is_entered: bool = False
         #: True while that block runs, even if the message is settled or lost.
@@ -185,6 +189,16 @@ class Message[Payload]:
     def lost(self) -> bool:
         """True if the message was cancelled, or was requeued so that another consumer may have it."""
         return self._lost
+
+    @property
+    def is_taken_away(self) -> bool:
+        """True if the cluster has ended this delivery before its job, other than by a cancellation."""
+        return self._was_requeued or (self._settling is not None and self._settling.has_failed and not self._lost)
+
+    @property
+    def _addresses(self) -> Set[str]:
+        """The addresses that its client was given."""
+        return self._consumer.client.unbound_calls.nodes.given
 
     @property
     def is_last_attempt(self) -> bool:
@@ -232,11 +246,14 @@ class Message[Payload]:
             TypeError: the value has no JSON form.
             ValueError: its JSON has more than 4 KiB.
         """
+        self._report(encoded_progress(value))
+
+    def _report(self, progress: msgspec.Raw) -> None:
         self._reports = self._reports or ProgressReports(self._consumer.loop, self._consumer.client.background)
-        self._reports.report(value, self._send_progress)
+        self._reports.report(progress, self._send_progress)
 
     async def _send_progress(self, progress: msgspec.Raw) -> None:
-        if self.is_held and not self._has_ended:
+        if self.is_held and not self._has_ended and not self._is_left:
             await self._extend({"visibility": self.visibility, "progress": progress})
 
     def on_returned(self, value: Any) -> None:
@@ -308,7 +325,11 @@ class Message[Payload]:
             raise _never_awaited(dropped)
 
     async def _leave(self, error: BaseException | None) -> None:
-        if self._is_cancelled:
+        if self._is_left and error is not None:
+            # The job's thread may still run, and any request would free its place.
+            self._is_cancelled = False
+            self._release()
+        elif self._is_cancelled:
             self._discard()
         elif not self._has_ended and not self._lost:
             await self.end_by(error)
@@ -487,23 +508,39 @@ class Message[Payload]:
         """Restarts the visibility timeout. `last_attempt.py` explains the argument."""
         # Repeat the known length. If the queue's setting was lowered, it could end before the next extension.
         more = {} if last_attempt is None else {"last_attempt": last_attempt}
-        await self._extend({"visibility": self.visibility, **more})
+        if not self._is_left:
+            await self._extend({"visibility": self.visibility, **more})
 
     async def renew_through(self, calls: Calls) -> None:
         """Like `renew`, for another thread. It leaves the reaction to a lost message to the message's event loop."""
-        await calls.ask("queue.extend", {**self._named, "visibility": self.visibility}, changes=False)
+        if not self._is_left:
+            await calls.ask("queue.extend", {**self._named, "visibility": self.visibility}, changes=False)
 
     async def end_through(self, calls: Calls, delay: float) -> None:
         """Settles the message from another thread, because the process is about to end. An unfinished message is
-        requeued after `delay`, and uses up no attempt. Has no effect if the cluster has an earlier settlement."""
+        requeued after `delay`, and uses up no attempt. A job that still runs keeps its place until then.
+
+        Has no effect if the cluster has an earlier settlement.
+        """
         # The event loop may not have seen yet that a thread has returned without completing its calls.
         is_prevented = self._settling is not None and bool(self._settling.obstacle)
         has_dropped = self._await_check is not None and self._await_check.has_unstarted
         if self.has_succeeded and not is_prevented and not has_dropped:
             await _settle(calls.ask, "queue.ack", {**self._named, **self._result_fields(self._returned)})
-        else:
+        elif not (self.is_in_block and self.outcome is None and await self._keep_place(calls, delay)):
             started = {} if self.stage == "buffered" else {"interrupted": True}
             await _settle(calls.ask, "queue.nack", {**self._named, "unseen": True, "delay": delay, **started})
+
+    async def _keep_place(self, calls: Calls, seconds: float) -> bool:
+        """Returns False if a node is too old for that."""
+        self._is_left = True
+        try:
+            await calls.ask(
+                "queue.extend", {**self._named, "visibility": seconds, "interrupted": True}, changes=False
+            )
+        except Refused:
+            return False
+        return True
 
     async def _extend(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         body = {**self._named, **fields}
@@ -533,7 +570,7 @@ class Message[Payload]:
     def on_lost(self, *, is_closed: bool = False) -> None:
         """Stops the handler, because the message was requeued or removed, or because the client was closed."""
         if self._is_cancelled or not (self._has_ended or self._lost):
-            self._lost, self._is_cancelled = True, False
+            self._lost, self._is_cancelled, self._was_requeued = True, False, not is_closed
             # Let the consumer receive another message now, and not only when this object is garbage-collected.
             self._release()
             # A handler that closes the client itself must not be cancelled during that call.

@@ -21,6 +21,13 @@ PAUSE_SECONDS = 0.25
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
+def encoded_progress(value: Any) -> msgspec.Raw:
+    data = encode(as_stored(value))
+    if len(data) > PROGRESS_BYTES_MAX:
+        raise ValueError(f"The progress has {len(data):,} bytes of JSON, but the limit is {PROGRESS_BYTES_MAX:,}.")
+    return msgspec.Raw(data)
+
+
 class ProgressReports:
     """The reports of one delivery. It keeps no reference to the message while it has nothing to send."""
 
@@ -32,14 +39,9 @@ class ProgressReports:
         self._is_due = False
         self._task: asyncio.Task[None] | None = None
 
-    def report(self, value: Any, send: Callable[[msgspec.Raw], Awaitable[None]]) -> None:
+    def report(self, progress: msgspec.Raw, send: Callable[[msgspec.Raw], Awaitable[None]]) -> None:
         """Any thread may call this method."""
-        data = encode(as_stored(value))
-        if len(data) > PROGRESS_BYTES_MAX:
-            raise ValueError(
-                f"The progress has {len(data):,} bytes of JSON, but the limit is {PROGRESS_BYTES_MAX:,}."
-            )
-        self._latest = msgspec.Raw(data)
+        self._latest = progress
         if not self._is_due:
             self._is_due = True
             # RuntimeError means that the event loop is closed.

@@ -23,9 +23,18 @@ class Missing:
     cause: str
 
 
+@dataclass(frozen=True, slots=True)
+class Encoded:
+    """Takes the place of a result that a child process has already converted."""
+
+    fields: dict[str, Any]
+
+
 def result_fields(message_id: str, result: Any) -> dict[str, Any]:
     if result is None:
         return {}
+    if isinstance(result, Encoded):
+        return result.fields
     if isinstance(result, Missing):
         return missing_fields(message_id, result.cause)
     try:

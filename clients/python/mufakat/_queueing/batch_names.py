@@ -79,7 +79,7 @@ _attempts: WeakKeyDictionary[Message[Any], _Attempt] = WeakKeyDictionary()
 
 def name_in(job: Message[Any], client: ClientBase) -> str:
     """Returns the name of the job's next batch. Raises `RuntimeError` if it could belong to another batch."""
-    if client.unbound_calls.nodes.given.isdisjoint(job._consumer.client.unbound_calls.nodes.given):
+    if client.unbound_calls.nodes.given.isdisjoint(job._addresses):
         raise RuntimeError(
             "This job may come from another cluster than its batch, because their clients share no address. Ids "
             "repeat across clusters, so give the batch a `name` that is unique and the same in every attempt."

@@ -10,6 +10,8 @@ from typing import Any
 
 from ..errors import MufakatError
 
+_HAS_STOPPED_LOOP = "_mufakat_has_stopped_loop"
+
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
@@ -37,6 +39,16 @@ def start_task[Result](
     # If the task is cancelled before its start, Python would warn that `work` was never awaited.
     task.add_done_callback(lambda _: work.close())
     return task
+
+
+def finished[Result](work: Coroutine[Any, Any, Result]) -> Result:
+    """Runs a coroutine that blocks instead of suspending, and returns its result."""
+    try:
+        work.send(None)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
+    raise AssertionError("this coroutine needs an event loop")
 
 
 class Background:
@@ -118,13 +130,26 @@ class Body:
 
 def is_failure(error: BaseException) -> bool:
     """Returns True if a handler that ends with this error has failed. Other errors mean that the program stops."""
-    if isinstance(error, SystemExit):
-        return error.code not in (0, None) and not _is_from_signal_handler(error)
+    if isinstance(error, Exception):
+        return True
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(is_failure, error.exceptions))
     if isinstance(error, asyncio.CancelledError):
         # The handler has failed if only something that it awaited was cancelled.
-        task = asyncio.current_task()
+        task = asyncio.current_task() if asyncio._get_running_loop() else None
         return task is None or not task.cancelling()
-    return isinstance(error, Exception)
+    is_clean_exit = isinstance(error, SystemExit) and error.code in (0, None)
+    return not (is_clean_exit or isinstance(error, KeyboardInterrupt | GeneratorExit) or is_from_outside(error))
+
+
+def on_loop_stopped(error: BaseException) -> None:
+    """Marks an exit in a task. It stops the program, also if a handler has awaited that task."""
+    setattr(error, _HAS_STOPPED_LOOP, True)
+
+
+def is_from_outside(error: BaseException) -> bool:
+    """Returns True if the error was raised by a signal handler, or has stopped an event loop."""
+    return hasattr(error, _HAS_STOPPED_LOOP) or _is_from_signal_handler(error)
 
 
 def _is_from_signal_handler(error: BaseException) -> bool:

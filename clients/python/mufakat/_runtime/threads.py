@@ -28,6 +28,7 @@ from weakref import WeakSet
 
 from ..errors import OutcomeUnknown, Unavailable
 from .system_threads import Hub, check_no_eventlet, has_greenlets, original, start_thread
+from .tasks import on_loop_stopped
 
 #: Under gevent: the hub of the thread that called the sync client.
 _HUB: ContextVar[Hub | None] = ContextVar("mufakat_hub", default=None)
@@ -316,8 +317,10 @@ class _LoopThread:
     def _thread_main(self) -> None:
         while not self._is_stopped:
             # `sys.exit()` in a task stops the loop. Restart it, so that the task's caller gets the exception.
-            with suppress(SystemExit, KeyboardInterrupt):
+            try:
                 self.loop.run_forever()
+            except (SystemExit, KeyboardInterrupt) as error:
+                on_loop_stopped(error)
         if tasks := asyncio.all_tasks(self.loop):
             for task in tasks:
                 task.cancel()
@@ -352,21 +355,21 @@ class Portal:
             raise RuntimeError(OWN_THREAD_ERROR)
         return self._wait(self.begin(work))
 
-    def run_with[Result](
+    def run_with[Value, Result](
         self,
-        work: Callable[[Callable[[], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
-        function: Callable[[], Result],
+        work: Callable[[Callable[[], Coroutine[Any, Any, Value]]], Coroutine[Any, Any, Result]],
+        function: Callable[[], Value],
     ) -> Result:
         """Like `run`, but the coroutine can have the blocking `function` run in the caller's thread. To allow that,
         `work` receives an async wrapper of `function`. If `function` fails, so does the wrapper."""
         if self.is_own_thread():
             raise RuntimeError(OWN_THREAD_ERROR)
         # gevent's class works only between greenlets, and Python's class would block all of them.
-        asked: SimpleQueue[asyncio.Future[Result] | None] = (queue.SimpleQueue if has_greenlets() else SimpleQueue)()
+        asked: SimpleQueue[asyncio.Future[Value] | None] = (queue.SimpleQueue if has_greenlets() else SimpleQueue)()
         ask = partial(Hub().spawn, asked.put) if has_greenlets() else asked.put
 
-        async def call() -> Result:
-            answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        async def call() -> Value:
+            answer: asyncio.Future[Value] = asyncio.get_running_loop().create_future()
             ask(answer)
             return await answer
 

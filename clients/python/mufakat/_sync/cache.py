@@ -13,11 +13,12 @@ from .._caching.filling import Filling, new_read, uses_cache
 from .._caching.results import result_type_of
 from .._caching.unused_leases import UnusedLeases
 from .._connection.blocking_pool import FirstAttempt
+from .._runtime.tasks import finished
 from .._runtime.threads import Portal
 from .._values.forms import batches, from_stored
 from ..caches import AnyMethod, CachedFunction, CachedOptions, Caching, Change, Versioned
 from ..errors import Unavailable
-from .calls import BlockingCalls, finished
+from .calls import BlockingCalls
 
 
 class _BlockingCache(caches.Cache):

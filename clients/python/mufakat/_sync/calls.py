@@ -3,7 +3,7 @@
 Only an operation that keeps no state on its connection may take this way. Acks and lock requests must not.
 """
 
-from collections.abc import Coroutine, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from .._client.base import ClientBase
@@ -49,13 +49,3 @@ class BlockingCalls:
                 # The client was closed, so its event loop could not continue the call.
                 raise outcome_unknown(operation) from None
             raise
-
-
-def finished[Result](work: Coroutine[Any, Any, Result]) -> Result:
-    """Runs a coroutine that blocks instead of suspending, and returns its result."""
-    try:
-        work.send(None)
-    except StopIteration as end:
-        result: Result = end.value
-        return result
-    raise AssertionError("this coroutine needs an event loop")

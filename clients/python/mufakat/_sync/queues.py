@@ -11,27 +11,29 @@ import mufakat
 
 from .._client.hooks import ask_observed
 from .._queueing.sweeps import Progress
-from .._runtime.threads import LoopPortal, Portal
+from .._runtime.tasks import finished
+from .._runtime.threads import Portal
 from .._values.arguments import key_of, several, several_payloads
 from .._values.payload_types import OF_THE_QUEUE
 from .._working.annotations import ANNOTATION
-from .._working.job_runner import current_job
+from .._working.current import MessagePortal, current_job
 from ..backoff import Backoff
 from ..holds import Scope
 from ..jobs import KEEP_SECONDS
 from ..messages import RETRY, Draft
 from ..moves import Move
+from ..processes import Processes
 from ..queue_admin import DeadLetter, GroupLimits
 from ..queues import Dedup, Worker, WorkerFunction
 from ..schedules import Missed, Schedule, ScheduleDedup
-from .calls import BlockingCalls, finished
+from .calls import BlockingCalls
 from .jobs import Job
 
 
 class Message[Payload]:
     """A delivered message; see `mufakat.Message`."""
 
-    def __init__(self, portal: Portal | LoopPortal, message: mufakat.Message[Payload]) -> None:
+    def __init__(self, portal: MessagePortal, message: mufakat.Message[Payload]) -> None:
         self.id: str = message.id
         self.payload = message.payload
         self.delivery: int = message.delivery
@@ -200,6 +202,7 @@ class Receiving[Carried = Any]:
         retry: Backoff | None = RETRY,
         concurrency: int = 8,
         timeout: float | None = None,
+        processes: bool | Processes = False,
     ) -> Callable[[WorkerFunction[Carried, Arguments]], Worker[Arguments]]: ...
 
     def worker(
@@ -211,9 +214,12 @@ class Receiving[Carried = Any]:
         retry: Backoff | None = RETRY,
         concurrency: int = 8,
         timeout: float | None = None,
+        processes: bool | Processes = False,
     ) -> Any:
         """Registers a function as a worker. `Client.run` calls it for each message."""
-        make = self._receiving.worker(type=type, retry=retry, concurrency=concurrency, timeout=timeout)
+        make = self._receiving.worker(
+            type=type, retry=retry, concurrency=concurrency, timeout=timeout, processes=processes
+        )
         return make if function is None else make(function)
 
 

@@ -33,6 +33,12 @@ def check_runs(function: Callable[..., Any], name: str) -> None:
         raise TypeError(f"The worker {name} is a generator function. {NOT_RUN}")
 
 
+def check_importable(function: Callable[..., Any], name: str) -> None:
+    """Raises `TypeError` for a lambda or a nested function. Other callables are checked when `run` pickles them."""
+    if "<" in getattr(function, "__qualname__", ""):
+        raise TypeError(f"A child process cannot import the worker {name}. Define it at the top level of a module.")
+
+
 def payload_type(function: Callable[..., Any], name: str) -> Any:
     """Returns the annotation of the first parameter, or `Any`. Raises `TypeError` if it cannot serve as a `type`."""
     annotation, subject = _payload_annotation(function, name, {}, ", or pass `type`. `type=Any` gives plain JSON")

@@ -37,6 +37,10 @@ BLOCKED_SHARE = 1 / 12
 NOTICED_SECONDS = 1.0
 #: The thread extends the messages at most once in this fraction of the shortest visibility timeout.
 EXTENDED_SHARE = 1 / 6
+#: A wait of the thread that lasts this long is a *stall*. One that lasts this fraction of a visibility timeout can
+#: lose the message.
+STALL_SECONDS = 0.5
+STALLED_SHARE = 1 / 2
 #: Number of messages in a page of `queue.peek`, which is the most that a node allows.
 PEEKED_MAX = 100
 #: Maximum number of concurrent `queue.peek` requests. Their responses contain payloads.
@@ -74,6 +78,8 @@ class LoopWatch:
         self._is_open = True
         #: The last times at which the loop was seen blocked, and at which the thread extended the messages.
         self._blocked_s = self._extended_s = -inf
+        #: The end and the length of the last time in which the thread could not run either.
+        self._stall = (-inf, 0.0)
         #: The functions that a warning has named.
         self._warned: set[str] = set()
 
@@ -119,6 +125,17 @@ class LoopWatch:
                     return
             finally:
                 self._waiting.pop(message, None)
+
+    def explain_loss(self, message: Message[Any], began_s: float) -> None:
+        """Logs why a job has lost its message, if the whole process has stood still since the job began."""
+        ended_s, seconds = self._stall
+        if ended_s > began_s and seconds >= message.visibility * STALLED_SHARE:
+            logger.error(
+                "%r has timed out during its job, because no thread of this process could run for %.1f s. If a job "
+                "holds the GIL in a long call, register its worker with `processes=True`.",
+                message,
+                seconds,
+            )
 
     def _take_check(self, message: Message[Any]) -> bool:
         """Returns True if the last round has checked the message, and the loop was not blocked since."""
@@ -181,8 +198,7 @@ class LoopWatch:
 
     def _watch(self) -> None:
         while self._is_open or any(message.is_held for message in self._kept()):
-            # gevent's `sleep` would run a hub in this thread, whose timer crashes an interpreter that is exiting.
-            original("time", "sleep")(CHECK_SECONDS)
+            self._wait(SimpleQueue())
             if self._loop.is_closed():
                 return
             if self._messages:
@@ -193,12 +209,24 @@ class LoopWatch:
                     self._loop.call_soon_threadsafe(answered.put, None)
                     self._stand_in_until(answered)
 
+    def _wait(self, answered: SimpleQueue[None]) -> bool:
+        """Waits until the next check. Returns True if the loop has answered."""
+        began_s = monotonic()
+        try:
+            answered.get(timeout=CHECK_SECONDS)
+        except Empty:
+            return False
+        finally:
+            if (seconds := monotonic() - began_s) >= STALL_SECONDS:
+                self._stall = (began_s + seconds, seconds)
+        return True
+
     def _stand_in_until(self, answered: SimpleQueue[None]) -> None:
         asked_s = monotonic()
         #: The tasks that were running at the previous check, and at the last extension.
         seen: object = None
         extended_in: object = self
-        while not _has_answered(answered) and not self._loop.is_closed() and (messages := self._kept()):
+        while not self._wait(answered) and not self._loop.is_closed() and (messages := self._kept()):
             task, now_s = asyncio.current_task(self._loop), monotonic()
             visibility = min(each.visibility for each in messages)
             visibility = min(visibility, *(each.visibility_min for each in self._consumers))
@@ -251,7 +279,7 @@ class LoopWatch:
             names = " > ".join(each.f_code.co_name for each in frames)
             logger.warning(
                 "%s blocks the event loop at %s:%s, so all other jobs wait: move the blocking call into "
-                "`await asyncio.to_thread(...)`, or write the job without `async`",
+                "`await mufakat.to_thread(...)`, or write the job without `async`",
                 names,
                 frames[-1].f_code.co_filename,
                 frames[-1].f_lineno,
@@ -268,14 +296,6 @@ async def _queues_in_flight(prefix: str, calls: Calls) -> list[str]:
         if not answer["next"] or not answer["queues"][-1]["in_flight"]:
             return names
         page["after"] = answer["next"]
-
-
-def _has_answered(answered: SimpleQueue[None]) -> bool:
-    try:
-        answered.get(timeout=CHECK_SECONDS)
-    except Empty:
-        return False
-    return True
 
 
 async def _in_batches(requests: Iterable[Awaitable[object]], size: int = EXTENDED_MAX) -> None:

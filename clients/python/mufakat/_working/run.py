@@ -2,9 +2,9 @@
 
 | cause of the stop | running jobs | end |
 |---|---|---|
-| cancellation, `sys.exit(0)` in a job | async jobs are cancelled, and threads finish | the exception propagates |
-| another exit code in a job | they get the drain time, then as above | `SystemExit` |
-| the event `stop` | the same | `run` returns |
+| cancellation | async jobs and child processes are stopped, and threads finish | the exception propagates |
+| the event `stop` | they get the drain time, then as above | `run` returns |
+| child processes cannot start | the same | `ChildProcessError` |
 | SIGTERM | they get the drain time, then all are requeued | `SystemExit`, when all runs have drained |
 """
 
@@ -12,7 +12,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from inspect import iscoroutinefunction
 from typing import Any
 
@@ -25,9 +25,12 @@ from ..errors import MufakatError
 from ..messages import Consumer
 from . import sigterm
 from .handler import Handler
-from .job_runner import JobRunner
+from .job_runner import Caller, JobRunner
 from .jobs import Jobs
+from .local_caller import LocalCaller
+from .logs import enable_logger
 from .loop_watch import LoopWatch
+from .processes import is_in_child
 
 #: Default time for running jobs after SIGTERM. Docker kills a container 10 s after that signal.
 DRAIN_SECONDS = 8.0
@@ -40,29 +43,39 @@ ABANDON_SECONDS = 0.05
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
+def check_can_run(handlers: Sequence[Handler]) -> None:
+    if not handlers:
+        raise RuntimeError(
+            "No worker is registered on this client. Decorate a function with `@queue.worker()`, using a queue "
+            "of this client, and import the module that defines it."
+        )
+    if is_in_child():
+        raise RuntimeError(
+            "`run` was called in the child process of a worker, which imports the program again. Call it only "
+            'under `if __name__ == "__main__":`, or use `mufakat worker`.'
+        )
+
+
 class Run:
     """Runs workers until it is stopped. Create it in the event loop. It is also a `sigterm.Listener`."""
 
     def __init__(self, client: ClientBase, handlers: Sequence[Handler], drain: float) -> None:
         self._drain_s = seconds(drain, "drain", most=DRAIN_SECONDS_MAX)
-        if not handlers:
-            raise RuntimeError(
-                "No worker is registered on this client. Decorate a function with `@queue.worker()`, using a queue "
-                "of this client, and import the module that defines it."
-            )
+        check_can_run(handlers)
+        enable_logger()
         self.drain_seconds_max: float = self._drain_s + CLEANUP_SECONDS
         self._client = client
         self._handlers = tuple(handlers)
         self._loop = asyncio.get_running_loop()
         self._watch = LoopWatch(client)
-        self._runner = JobRunner(client, self._watch, self._on_job_exit)
+        self._runner = JobRunner(client, self._watch)
         self._stopping = asyncio.Event()
         #: Set after SIGTERM, when all runs of the process have drained.
         self._exiting = asyncio.Event()
         #: The time at which a stop was requested. No job starts afterwards.
         self._stopped_s: float | None = None
         self._is_terminated = False
-        self._exit: SystemExit | None = None
+        self._error: Exception | None = None
 
     def on_sigterm(self) -> None:
         self._is_terminated = True
@@ -74,8 +87,8 @@ class Run:
     def on_exit(self) -> None:
         self._set_soon(self._exiting)
 
-    def _on_job_exit(self, error: SystemExit) -> None:
-        self._exit = self._exit or error
+    def _fail(self, error: Exception) -> None:
+        self._error = self._error or error
         self.stop()
 
     def stop(self) -> None:
@@ -97,17 +110,19 @@ class Run:
         if stop is not None and stop.is_set():
             self.stop()
         with sigterm.listening(self):
+            if stop is None:
+                sigterm.warn_if_unheard()
             await self.run(stop)
         if self._is_terminated:
             sigterm.hide_exit_of(asyncio.all_tasks())
         self.raise_exit()
 
     def raise_exit(self) -> None:
-        """Raises `SystemExit` after `run` has returned, unless only `stop` has ended it."""
+        """Raises the cause of the stop after `run` has returned, unless that was `stop`."""
         if self._is_terminated:
             raise SystemExit(EXIT_CODE)
-        if self._exit is not None:
-            raise self._exit
+        if self._error is not None:
+            raise self._error
 
     async def run(self, stop: asyncio.Event | None = None) -> None:
         """Returns when the jobs have drained. After SIGTERM, it also waits for the other runs of the process."""
@@ -120,18 +135,19 @@ class Run:
 
     async def _serve(self, stop: asyncio.Event | None) -> None:
         try:
-            with self._watch, ExitStack() as stack:
+            async with AsyncExitStack() as stack:
+                stack.enter_context(self._watch)
+                handlers = self._handlers if self._stopped_s is None else ()
+                callers = [await self._open_caller(each, stack) for each in handlers]
                 async with asyncio.TaskGroup() as group:
                     jobs, receiving = Jobs(group), []
                     # This task is not in the group, because it must work while the group waits for the jobs.
                     stack.callback(start_task(self._abandon(jobs), name="mufakat waits for the exit").cancel)
                     if stop is not None:
                         receiving.append(start_task(self._stop_at(stop), group=group))
-                    for handler in self._handlers if self._stopped_s is None else ():
-                        # Workers could occupy the few threads of the loop's default executor, and block DNS lookups.
-                        threads = stack.enter_context(closing(Threads(handler.concurrency, handler.name)))
+                    for handler, caller in zip(handlers, callers, strict=True):
                         receiving.append(start_task(self._warn_of_lower_limit(handler), group=group))
-                        receiving.append(start_task(self._receive(handler, threads, jobs), group=group))
+                        receiving.append(start_task(self._receive(handler, caller, jobs), group=group))
                     await self._stopping.wait()
                     for task in receiving:
                         task.cancel()
@@ -139,6 +155,20 @@ class Run:
         except ExceptionGroup as errors:
             # `JobRunner` catches the errors of the worker function, so this error comes from another task.
             raise errors.exceptions[0] from None
+
+    async def _open_caller(self, handler: Handler, stack: AsyncExitStack) -> Caller:
+        if handler.processes is not None and self.can_start_processes():
+            # Other workers need not pay for the import of `multiprocessing`.
+            from .processes.pool import Pool
+
+            return await stack.enter_async_context(Pool(self._client, handler, self._fail))
+        # Workers could occupy the few threads of the loop's default executor, and block DNS lookups.
+        threads = stack.enter_context(closing(Threads(handler.concurrency, handler.name)))
+        return LocalCaller(self._client, handler, threads)
+
+    def can_start_processes(self) -> bool:
+        """A simulation replaces this method, because a child process uses real time and real sockets."""
+        return True
 
     async def _stop_at(self, stop: asyncio.Event) -> None:
         await stop.wait()
@@ -174,11 +204,12 @@ class Run:
                     limit,
                 )
 
-    async def _receive(self, handler: Handler, threads: Threads, jobs: Jobs) -> None:
+    async def _receive(self, handler: Handler, caller: Caller, jobs: Jobs) -> None:
+        await caller.wait_ready()
         consumer = Consumer(self._client, handler.source, handler.visibility, handler.concurrency, handler.retry)
         self._watch.follow(consumer)
         with closing(consumer):
             while True:
-                message = await consumer.next(Any if handler.is_inferred else handler.type)
+                message = await consumer.next(Any)
                 self._watch.keep(message)
-                jobs.start(message, self._runner.work(handler, message, threads), handler.name)
+                jobs.start(message, self._runner.work(handler, message, caller), handler.name)

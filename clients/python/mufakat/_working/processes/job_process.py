@@ -1,0 +1,100 @@
+"""The main function of a child, which runs one job after another."""
+
+import asyncio
+import faulthandler
+import os
+import pickle
+import signal
+import socket
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from contextvars import copy_context
+from inspect import isawaitable, iscoroutinefunction
+from itertools import count
+from typing import Any
+
+import psutil
+
+from ..calling import call_async, call_plain
+from ..current import CURRENT_JOB
+from .errors import failure_of
+from .forwarding import follow_parent
+from .frames import Ended, Failure, Ready
+from .guard import STOP_SIGNALS
+from .parent import ChildMessage, Parent
+from .setup import Setup
+
+
+def main(connection: socket.socket) -> None:
+    connection.setblocking(True)
+    connection.set_inheritable(False)
+    parent, process = Parent(connection), psutil.Process()
+    _ignore_stop_signals()
+    if sys.platform != "win32":
+        os.setsid()
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+        os.register_at_fork(after_in_child=lambda: _on_forked(parent))
+    # The stack of a crash goes to stderr, if the process has one.
+    with suppress(AttributeError, OSError, RuntimeError):
+        faulthandler.enable()
+    if not (frame := parent.receive()):
+        return
+    setup: Setup = pickle.loads(frame)
+    # An import may have installed handlers.
+    _ignore_stop_signals()
+    follow_parent(setup.loggers, parent.send)
+    parent.send(Ready())
+    jobs_max, bytes_max = setup.limits.max_jobs, setup.limits.max_bytes
+    runner = asyncio.Runner()
+    for jobs in count(1):
+        if not (frame := parent.receive()):
+            break
+        end = copy_context().run(_run_job, setup, parent, frame, runner)
+        _flush()
+        is_spent = jobs == jobs_max or (bytes_max is not None and process.memory_info().rss > bytes_max)
+        if not parent.send(Ended(end, is_spent)):
+            break
+    runner.close()
+
+
+def _run_job(setup: Setup, parent: Parent, frame: bytes, runner: asyncio.Runner) -> Mapping[str, Any] | Failure:
+    try:
+        message = ChildMessage(parent, frame)
+    except Exception as error:
+        return failure_of(error)
+    CURRENT_JOB.set((message, message))
+    end: Mapping[str, Any] | Failure
+    try:
+        if iscoroutinefunction(setup.function):
+            runner.run(call_async(setup.function, message, setup.hooks), context=copy_context())
+        elif isawaitable(result := call_plain(setup.function, message, setup.hooks)):
+            runner.run(call_async(lambda _: result, message, ()), context=copy_context())
+        message.check_awaited()
+        end = message.ack_fields()
+    except BaseException as error:
+        end = failure_of(error)
+    message.close(end)
+    return end
+
+
+def _flush() -> None:
+    """The child may be killed during its next job."""
+    for stream in (sys.stdout, sys.stderr):
+        # The program may have closed or replaced a stream.
+        with suppress(Exception):
+            stream.flush()
+
+
+def _ignore_stop_signals() -> None:
+    """The parent decides when a job stops. `SIG_IGN` would also apply to the subprocesses of the jobs."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
+        if sys.platform != "win32":
+            signal.siginterrupt(number, False)
+
+
+def _on_forked(parent: Parent) -> None:
+    parent.on_forked()
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
