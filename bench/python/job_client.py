@@ -1,5 +1,6 @@
 """A worker or a producer of jobs. An `http://` URL selects our own workers, and any other URL is a Celery broker.
-The fragment of that URL, such as `#defaults`, selects one of `CELERY_MODES`.
+The fragment of that URL, such as `#defaults`, selects one of `CELERY_MODES`. For our workers, `#2,1000` means two
+child processes, and jobs that add 1,000 numbers.
 
     python -m bench.python.job_client URL QUEUES RECORDS work
     python -m bench.python.job_client URL QUEUES RECORDS send|pace FIRST END
@@ -12,7 +13,7 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from itertools import cycle
 from pathlib import Path
 from time import monotonic
@@ -48,11 +49,24 @@ class Queues(NamedTuple):
         return [f"{self.prefix}{number}" for number in range(self.width)]
 
 
+_handler_of_child = cache(recording_handler)
+
+
+def _compute(records: Path, additions: int, payload: str) -> None:
+    _handler_of_child(records)(payload)
+    sum(range(additions))
+
+
 @contextmanager
-def _library(url: str, queues: Queues, handle: Callable[[str], None]) -> Iterator[Roles]:
+def _library(url: str, queues: Queues, records: Path) -> Iterator[Roles]:
+    url, _, mode = url.partition("#")
+    handle = recording_handler(records)
     with mufakat.sync.connect(url) as client:
         each = [client.queue(name) for name in queues.names]
-        if queues.by_prefix:
+        if mode:
+            processes, additions = map(int, mode.split(","))
+            each[0].worker(concurrency=processes, processes=True)(partial(_compute, records, additions))
+        elif queues.by_prefix:
             client.queues(prefix=queues.prefix).worker(concurrency=CONCURRENCY)(handle)
         else:
             (each[0] if queues.width == 1 else client.queues(queues.names)).worker(concurrency=CONCURRENCY)(handle)
@@ -60,7 +74,7 @@ def _library(url: str, queues: Queues, handle: Callable[[str], None]) -> Iterato
 
 
 @contextmanager
-def _celery(url: str, queues: Queues, handle: Callable[[str], None]) -> Iterator[Roles]:
+def _celery(url: str, queues: Queues, records: Path) -> Iterator[Roles]:
     # Imported here, so that each process loads only the code that its users would load.
     from celery import Celery
     from kombu import Exchange, Queue
@@ -84,7 +98,7 @@ def _celery(url: str, queues: Queues, handle: Callable[[str], None]) -> Iterator
     # `prefork` is the default pool. With `threads`, some versions delay acknowledgements until the event loop wakes.
     worker = ["worker", "--pool=prefork", f"--concurrency={CONCURRENCY}"]
     worker += ["--without-gossip", "--without-mingle", "--without-heartbeat"]
-    task = app.task(name="handle")(handle)
+    task = app.task(name="handle")(recording_handler(records))
 
     def send(name: str, payload: str) -> None:
         task.apply_async((payload,), queue=name)
@@ -111,7 +125,7 @@ def payload_of(number: int) -> str:
 def main(url: str, queues: str, records: str, role: str, first: str = "0", end: str = "0") -> None:
     connect, path = _library if url.startswith("http:") else _celery, Path(records)
     sent_s = []
-    with connect(url, Queues(*json.loads(queues)), recording_handler(path)) as (senders, work):
+    with connect(url, Queues(*json.loads(queues)), path) as (senders, work):
         if role == "work":
             work()
         for number, send in zip(range(int(first), int(end)), cycle(list(senders))):
