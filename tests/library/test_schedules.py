@@ -40,6 +40,20 @@ async def test_queue_neither_replaces_nor_deletes_the_schedule_of_another_queue(
     await reports.schedule(key, payload="print", every=3_600)
 
 
+async def test_only_its_own_queue_pauses_and_resumes_a_schedule(mk, key):
+    queue, other = mk.queue(key), mk.queue(f"{key}-other")
+    due = await queue.schedule(key, payload=1, every=3_600)
+
+    await queue.pause_schedule(key)
+    for change in (other.pause_schedule, other.resume_schedule):
+        with pytest.raises(mufakat.Refused, match="has no schedule"):
+            await change(key)
+
+    assert due == await queue.schedule(key, payload=1, every=3_600)
+    assert [(True, None)] == [(each.paused, each.next) for each in await queue.schedules()]
+    assert due == await queue.resume_schedule(key)
+
+
 @pytest.mark.parametrize("refusal", OLDER.values(), ids=list(OLDER))
 @pytest.mark.parametrize(("owner", "versions"), [("reports", ["1", "2"]), ("backups", ["1"])])
 async def test_unschedule_relies_on_the_version_during_an_upgrade(refusal, owner, versions):

@@ -12,6 +12,7 @@ import mufakat
 import mufakat.sync
 from mufakat_cli.commands import DATA
 from tests.helpers import WITHIN_SECONDS, eventually
+from tests.library.scripted import concurrently
 from tests.released import FLOOR_RELEASE
 from tests.released.checkout import check_out, released_node
 
@@ -100,6 +101,17 @@ def test_schedule_stays_with_its_queue_at_a_released_node(old_node):
             assert CliRunner().invoke(DATA, f"queue {words} --nodes {old_node}").exit_code == 2
 
         assert [each.unschedule("nightly") for each in (reports, backups, backups)] == [False, True, False]
+
+
+async def test_worker_with_a_declaration_warns_and_works_at_a_released_node(old_node, caplog):
+    async with mufakat.connect(old_node) as mk:
+        done = []
+        mk.queue("declared").worker(lambda payload: done.append(payload)).schedule(cron="@daily", payload=1)
+
+        async with concurrently(mk.run()):
+            await eventually(lambda: "too old for declared schedules" in caplog.text)
+            await mk.queue("declared").send(2)
+            await eventually(lambda: done == [2])
 
 
 def test_released_node_is_called_too_old_for_jobs_and_batches(old_node):
