@@ -30,7 +30,7 @@ from .messages import RETRY, Consumer, Draft, Message, Source
 from .moves import Moving
 from .processes import Processes
 from .queue_admin import Administering, DeadLetters
-from .schedules import Scheduling
+from .schedules import Declaring, Scheduling
 
 #: How long a `dedup_id` blocks duplicates: until the message is done, while it waits, for the `dedup_window`, or
 #: while the job exists or is remembered.
@@ -487,7 +487,7 @@ def _moment(at: datetime) -> str:
 
 
 @methods_must_be_awaited
-class Worker[**Arguments]:
+class Worker[**Arguments](Declaring):
     """Calls a function with the payload of each message. `Queue.worker` or `Queues.worker` creates it.
 
     A message is acknowledged when the function returns. If the job has a `keep`, the return value is its result. If
@@ -510,6 +510,7 @@ class Worker[**Arguments]:
         self.queue: Queue | Queues = queue
         self.__name__: str = getattr(function, "__name__", "worker")
         self.__doc__ = function.__doc__
+        inner = function._handlers if isinstance(function, Worker) else ()
         if isinstance(function, Worker):
             # The function has one decorator for each of several queues.
             function = function._handler.function
@@ -525,6 +526,7 @@ class Worker[**Arguments]:
         self._handler: Handler = Handler(
             self.__name__, function, queue._source, queue._visibility, type, retry, concurrency, timeout, children
         )
+        self._client, self._handlers = queue.client, (self._handler, *inner)
 
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any:
         return self._handler.function(*args, **options)

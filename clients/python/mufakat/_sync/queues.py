@@ -456,6 +456,14 @@ class Queue[Carried = Any](Receiving[Carried]):
         )
         return self._portal.run(scheduling)
 
+    def pause_schedule(self, name: str) -> None:
+        """Stops a schedule of this queue until `resume_schedule`."""
+        self._portal.run(self._queue.pause_schedule(name))
+
+    def resume_schedule(self, name: str) -> datetime | None:
+        """Continues a paused schedule, and returns its next due time. The runs of the pause are skipped."""
+        return self._portal.run(self._queue.resume_schedule(name))
+
     def unschedule(self, name: str) -> bool:
         """Deletes a schedule of this queue. Returns False if the queue has no schedule with this name."""
         return self._portal.run(self._queue.unschedule(name))

@@ -1,13 +1,14 @@
 """A registered worker function."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from .._consuming.source import Source
 from .._values.arguments import seconds
 from ..backoff import Backoff
 from ..processes import Processes
+from .declarations import Declaration
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +24,8 @@ class Handler:
     concurrency: int
     timeout: float | None = None
     processes: Processes | None = None
+    #: `Worker.schedule` adds to this list.
+    schedules: list[Declaration] = field(default_factory=list, compare=False)
 
     def __post_init__(self) -> None:
         if self.timeout is not None:

@@ -24,6 +24,7 @@ from .._values.arguments import seconds
 from ..errors import MufakatError
 from ..messages import Consumer
 from . import sigterm
+from .declaring import keep_schedules
 from .handler import Handler
 from .job_runner import Caller, JobRunner
 from .jobs import Jobs
@@ -148,6 +149,7 @@ class Run:
                     for handler, caller in zip(handlers, callers, strict=True):
                         receiving.append(start_task(self._warn_of_lower_limit(handler), group=group))
                         receiving.append(start_task(self._receive(handler, caller, jobs), group=group))
+                    receiving.append(start_task(keep_schedules(self._client, handlers), group=group))
                     await self._stopping.wait()
                     for task in receiving:
                         task.cancel()
