@@ -121,8 +121,8 @@ async def test_cancelling_a_message_stops_its_handler(mk, other, key):
 
 
 async def test_payloads_are_converted_to_the_requested_type(mk, key):
-    """A payload of the wrong type becomes a dead letter and does not block the consumer."""
-    queue = mk.queue(key)
+    """A payload of the wrong type fails its attempt, and does not block the consumer."""
+    queue = mk.queue(key, retry=mufakat.Backoff(max_attempts=1))
     await queue.send({"too": "late"})
     await queue.send(Mail("arya@example.org"))
 

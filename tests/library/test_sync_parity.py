@@ -17,8 +17,8 @@ WITH_ASYNCIO = {
     "Lock": {"for_leading"},
     "Held": {"guard", "on_closed", "on_lost"},
     "Message": {
-        "check_awaited", "conclude", "end_by", "end_through", "fail", "interrupt", "on_entered", "on_lost",
-        "on_returned", "renew", "renew_through",
+        "check_awaited", "conclude", "end_by", "end_through", "fail", "interrupt", "is_taken_away", "on_entered",
+        "on_lost", "on_returned", "renew", "renew_through",
     },
 }  # fmt: skip
 

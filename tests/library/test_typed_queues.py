@@ -180,7 +180,8 @@ async def test_schedules_and_follow_up_messages_carry_the_checked_payload(mk, ke
 @pytest.mark.parametrize("is_set", [False, True])
 @pytest.mark.parametrize("call", ["take", "take_many", "consume"])
 @pytest.mark.parametrize("api", [mufakat, mufakat.sync], ids=["async", "sync"])
-async def test_each_receiving_call_converts_and_rejects_another_type(api, call, is_set, node, other, key):
+async def test_each_receiving_call_converts_and_retries_another_type(api, call, is_set, node, other, key):
+    await other.queue(key).configure(retry_delay=600)
     await other.queue(key).send_many([Rotate(1), Crop(2)])
     mk = api.connect(node)
     source = mk.queues([key], type=Resize | Crop) if is_set else mk.queue(key, type=Resize | Crop)
@@ -195,7 +196,7 @@ async def test_each_receiving_call_converts_and_rejects_another_type(api, call, 
     received = await (receive() if api is mufakat else asyncio.to_thread(receive))
 
     assert Crop(2) == (received[0] if call == "take_many" else received).payload
-    await eventually(lambda: has_stats(other.queue(key), dead=1))
+    await eventually(lambda: has_stats(other.queue(key), delayed=1, dead=0))
     await (mk.close() if api is mufakat else asyncio.to_thread(mk.close))
 
 
@@ -203,7 +204,7 @@ async def test_a_worker_gets_the_type_of_its_queue_whatever_wider_annotation_it_
     queue, seen = other.queue(key, type=Resize | Crop), []
     await other.queue(key).send_many([Resize(1), Rotate(2), Crop(3)])
 
-    @queue.worker(concurrency=1)
+    @queue.worker(concurrency=1, retry=mufakat.Backoff(max_attempts=1))
     async def edit(edit: Edit) -> None:
         seen.append(edit)
 

@@ -46,6 +46,7 @@ class Message[Payload]:
         self.member: str | None = message.member
         self.source: str | None = message.source
         self.failure: str | None = message.failure
+        self.notes: dict[str, Any] = message.notes
         self._portal = portal
         self._message = message
         self._process = os.getpid()
