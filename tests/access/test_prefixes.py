@@ -54,6 +54,19 @@ async def test_listings_page_through_all_prefixes_and_nothing_else(site):
     assert len([url for url in answer["QueueUrls"] if "listed" in url]) == len(own)
 
 
+async def test_declared_schedule_belongs_to_its_queue_and_not_to_its_name(site):
+    foreign, own = f"{SECOND}report", f"{SECOND}mail:report"
+    for name in (foreign, own):
+        queue = name.removesuffix(":report")
+        await site.ask(CLIENT, "queue.schedule", name=name, queue=queue, payload=1, every=86_400, declared=True)
+
+    assert [own] == await pages(site, "queue.schedules", "schedules", "name", declared="true")
+    for operation in ("queue.schedule.pause", "queue.schedule.resume", "queue.unschedule"):
+        assert (await site.ask(LIMITED, operation, name=own))["ok"]
+        assert 403 == (await site.http(LIMITED, operation, {"name": foreign}))[0]
+    assert (await site.ask(CLIENT, "queue.unschedule", name=foreign))["deleted"]
+
+
 async def test_dead_letter_sources_of_other_teams_are_omitted(site):
     for source in (f"{OWN}source", f"{OTHER}source"):
         await site.ask(CLIENT, "queue.config", queue=source, dead_letter_queue=f"{OWN}shared")

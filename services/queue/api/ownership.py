@@ -1,4 +1,5 @@
-"""Checks that the client's access token may use the queue of a message or of a move (a job that moves messages).
+"""Checks that the client's access token may use the queue of a message, of a declared schedule or of a move (a job
+that moves messages).
 
 A token may be limited to queue names with certain prefixes. A request names only an id, so the queue is looked up
 before the command is proposed. An operator may move the message to a forbidden queue between these two steps. This
@@ -15,6 +16,7 @@ from mufakat_server.services.base.api.operation import Names
 from ..replica import store_of
 from ..replicated.machine import QueueMachine
 from ..replicated.model.messages import IN_FLIGHT
+from ..replicated.schedules.state import Scheduled
 from ..replicated.storage.store import QueueStore
 from .bodies import AckItem, message_id_of
 
@@ -66,3 +68,20 @@ async def check_move(call: Call[QueueMachine], move_id: int) -> None:
         move = (await call.linearizable()).features.moves.get(move_id)
         if move is None or not move.said.queue.startswith(token.prefixes):
             raise out_of_bounds(token, f"the move {move_id}")
+
+
+def is_foreign_schedule(schedule: Scheduled, prefixes: tuple[str, ...]) -> bool:
+    """Returns True for a declared schedule of a queue outside the prefixes.
+
+    Nobody has chosen its name, so the name grants nothing: `shop:` covers `shop:report`, but not the queue `shop`.
+    """
+    return schedule.said.declared and not schedule.said.queue.startswith(prefixes)
+
+
+async def check_schedule(call: Call[QueueMachine], name: str) -> None:
+    """Raises a 403 `ApiError` if the name belongs to a declared schedule of a queue outside the token's prefixes."""
+    token = call.token
+    if token is not None and token.is_limited:
+        schedule = (await call.linearizable()).features.schedules.get(name)
+        if schedule is not None and is_foreign_schedule(schedule, token.prefixes):
+            raise out_of_bounds(token, f"the queue of the schedule `{name}`")

@@ -31,10 +31,11 @@ from ..replicated.schedules.commands import Missed, Unschedule
 from ..replicated.schedules.state import Outcome
 from ..replicated.schedules.state import Scheduled as ScheduleState
 from . import schedule_bodies
+from .ownership import check_schedule, is_foreign_schedule
 from .preconditions import Changed
 
 _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
-_NAMED = Names(lambda body: [body.name, body.queue or None])
+_NAMED = Names(lambda body: [body.name, body.queue or None], lambda call, body: check_schedule(call, body.name))
 _REPORT = {"name": "report", "queue": "jobs"}
 
 queue = Operations(GROUP)
@@ -154,12 +155,14 @@ async def schedule(call: Call[QueueMachine], body: schedule_bodies.ScheduleBody)
 
 
 def _scheduled(call: Call[QueueMachine], command: commands.Schedule, next_ms: int) -> Scheduled:
-    stored = None if next_ms else features_of(call.node()).schedules.get(command.name)
-    if stored is None or not stored.is_paused:
+    if next_ms:
         return Scheduled(next_due=_moment(next_ms, command.zone))
-    # The library of 0.5.0 needs a time. Without one, a pause would break the next start of its program.
-    next_ms = due_times_of(replace(command, since_ms=stored.said.since_ms)).after(command.since_ms) or 0
-    return Scheduled(next_due=_moment(next_ms, command.zone), paused=True)
+    # The command met a pause, which may have ended since. The library needs a time in either case.
+    stored = features_of(call.node()).schedules.get(command.name)
+    since_ms = (command if stored is None else stored.said).since_ms
+    next_ms = due_times_of(replace(command, since_ms=since_ms)).after(command.since_ms) or 0
+    is_paused = stored is not None and stored.is_paused
+    return Scheduled(next_due=_moment(next_ms, command.zone), paused=is_paused or UNSET)
 
 
 async def _answer_without_write(
@@ -246,7 +249,7 @@ async def schedules(call: Call[QueueMachine], body: schedule_bodies.SchedulesQue
         if len(shown) >= body.limit or size >= DELIVERY_BYTES_MAX or scanned >= SCANNED_MAX:
             return Schedules(schedules=shown, next=last)
         last = each.said.name
-        if _is_wanted(each, body):
+        if _is_wanted(each, body) and not is_foreign_schedule(each, call.prefixes):
             shown.append(_shown(each, now_ms))
             size += len(each.said.payload)
     return Schedules(schedules=shown, next=None)

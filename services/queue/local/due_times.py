@@ -84,7 +84,10 @@ class Cron:
         try:
             self._matches = CronSim(" ".join(fields), Moment.min)
         except CronSimError as error:
-            raise BadCron(str(error).lower()) from None
+            problem = str(error).lower()
+            if "day-of-week" in problem and "-" in fields[-1]:
+                problem += "; a range must ascend, so write `FRI-SUN,MON` instead of `FRI-MON`"
+            raise BadCron(problem) from None
         self._has_fixed_time = not any(field.startswith("*") for field in fields[:2])
         #: Cache: a start time, followed by the consecutive due times after it.
         self._known: list[int] = [0]

@@ -83,6 +83,23 @@ async def test_pause_outlasts_a_new_definition_and_is_reported_with_a_time(clust
     assert 0 == cluster.wait(48 * HOUR)
 
 
+async def test_replayed_request_has_a_time_after_its_pause_has_ended(cluster):
+    await cluster.ok("schedule", HOURLY)
+    await cluster.ok("schedule/pause", {"name": "hourly"})
+    await cluster.served.post("schedule", HOURLY, headers={"Idempotency-Key": "k"})
+    await cluster.ok("schedule/resume", {"name": "hourly"})
+
+    _, answer = await cluster.served.post("schedule", HOURLY, headers={"Idempotency-Key": "k"})
+
+    assert {"ok": True, "replayed": True, "next_due": "2026-12-21T07:00:00Z"} == answer
+
+
+async def test_descending_range_of_weekdays_gets_advice(cluster):
+    status, answer = await cluster.served.post("schedule", HOURLY | {"cron": "0 0 * * SAT-TUE"})
+
+    assert (400, True) == (status, "a range must ascend" in answer["detail"])
+
+
 async def test_resume_of_a_running_schedule_skips_nothing(cluster):
     await cluster.ok("schedule", HOURLY)
     cluster.elapsed_ms += HOUR
