@@ -10,6 +10,7 @@ import pytest
 import mufakat
 import mufakat.sync
 from mufakat._connection.calls import Calls
+from mufakat._consuming.source import Source
 from mufakat._working import declarations, declaring
 from mufakat.testing import simulated_cluster
 from mufakat_cli.worker import limited_to
@@ -70,6 +71,31 @@ def test_name_follows_from_the_queue_and_the_function(client):
 def test_invalid_option_is_refused_at_once(client, options):
     with pytest.raises(ValueError, match=f"`{next(iter(options))}`"):
         client.queue("reports").worker(report).schedule(**DAILY | options)
+
+
+@pytest.mark.parametrize("option", ["name", "group"])
+def test_text_that_cannot_be_sent_is_refused_at_once(client, option):
+    with pytest.raises(ValueError, match="surrogates"):
+        client.queue("reports").worker(report).schedule(**DAILY | {option: "file\udcff"})
+
+
+def test_declarations_do_not_each_read_all_queues_of_their_worker():
+    class Counted(str):
+        reads = 0
+
+        def __hash__(self):
+            Counted.reads += 1
+            return super().__hash__()
+
+        def __eq__(self, other):
+            Counted.reads += 1
+            return super().__eq__(other)
+
+    source = Source(tuple(Counted(number) for number in range(100)))
+    declared = [declarations.Declaration(f"{number}:f", str(number), {}) for number in range(200)]
+
+    assert declared[:100] == declarations.served_by(source, declared)
+    assert Counted.reads <= 300
 
 
 def test_payload_must_have_the_type_of_the_worker(client):

@@ -227,6 +227,8 @@ class Declaring:
         # Encode it now, because the program may change the value later.
         body["payload"] = msgspec.Raw(encode(stored_payload(payload, handler.type, queue)))
         name = stored_name(queue, handler.name, name)
+        # A text that cannot be sent, such as one with a lone surrogate, would otherwise end `run`.
+        encode([name, body])
         if any(each.name == name for other in self._client.workers for each in other.schedules):
             raise ValueError(f"The schedule {name!r} is already declared. Pass a different `name=` for each.")
         handler.schedules.append(Declaration(name, queue, body))

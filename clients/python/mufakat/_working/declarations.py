@@ -1,6 +1,6 @@
 """A schedule that is declared beside its worker, and the checks that need no cluster."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, get_args
 
@@ -32,7 +32,13 @@ def stored_name(queue: str, function: str, name: str | None) -> str:
 
 
 def serves(source: Source, queue: str) -> bool:
-    return source.overlaps(Source((queue,)))
+    return queue.startswith(source.prefix) if source.prefix else queue in source.names
+
+
+def served_by(source: Source, declarations: Iterable[Declaration]) -> list[Declaration]:
+    """Returns the declarations for the queues of the source. It reads a long list of names only once."""
+    names = frozenset(source.names)
+    return [each for each in declarations if (serves(source, each.queue) if source.prefix else each.queue in names)]
 
 
 def chosen_queue(sources: Sequence[Source], queue: str | None, function: str) -> str:

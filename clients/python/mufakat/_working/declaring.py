@@ -15,7 +15,7 @@ from .._connection.old_sentences import is_unknown_field
 from .._consuming.source import NAMES_MAX, Source
 from .._runtime.tasks import start_task
 from ..errors import MufakatError, Refused
-from .declarations import Declaration, serves
+from .declarations import Declaration, served_by
 from .handler import Handler
 
 #: The interval of declarations and reports. The cluster counts each report as this much running time.
@@ -33,14 +33,14 @@ logger: logging.Logger = logging.getLogger("mufakat")
 async def keep_schedules(client: ClientBase, handlers: Sequence[Handler]) -> None:
     """Runs until it is cancelled."""
     # `mufakat worker --queues` may have taken the queue of a declaration from its worker.
-    declarations = [each for handler in handlers for each in handler.schedules if serves(handler.source, each.queue)]
+    declarations = [each for handler in handlers for each in served_by(handler.source, handler.schedules)]
     names = dict.fromkeys(name for each in handlers for name in each.source.names)
     sources = [Source(some) for some in batched(names, NAMES_MAX, strict=False)]
     sources += dict.fromkeys(Source(prefix=each.source.prefix) for each in handlers if each.source.prefix)
     async with asyncio.TaskGroup() as group:
         start_task(_Declarer(client).run(declarations), group=group, name="mufakat declares schedules")
         for source in sources:
-            declared = [each.name for each in declarations if serves(source, each.queue)]
+            declared = [each.name for each in served_by(source, declarations)]
             start_task(_report(client, source, declared), group=group, name="mufakat reports its schedules")
 
 
