@@ -37,7 +37,7 @@ export function Schedules({ site, asked }) {
         <th scope="row"><${Name} of=${each.name} /></th>
         <td data-name="Queue"><a href=${to("queues", { queue: each.queue })}><${Name} of=${each.queue} /></a></td>
         <td data-name="When"><${Timing} of=${each} /></td>
-        <td data-name="Next"><${Moment} at=${each.next_due} /></td>
+        <td data-name="Next">${each.paused ? html`<${Tag} kind="paused">paused<//>` : html`<${Moment} at=${each.next_due} />`}</td>
         <td data-name="Last"><${Moment} at=${each.last_due} />
           ${OUTCOMES[each.last_outcome] ? html` <${Tag} kind="paused">${OUTCOMES[each.last_outcome]}<//>` : null}</td>
         <td class="number" data-name="Sent">${count(each.fired_total)}</td>
@@ -50,12 +50,14 @@ export function Schedules({ site, asked }) {
 }
 
 function deletePlan(schedule) {
-  const { name, queue, version } = schedule;
+  const { name, queue, version, declared } = schedule;
   return {
     title: "Delete schedule?",
     yes: "Delete schedule",
     says: html`<p><strong><${Name} of=${name} /></strong> (<${Timing} of=${schedule} />) stops sending messages to <${Subject}
-      queue=${queue} />. Existing messages stay.</p>`,
+      queue=${queue} />. Existing messages stay.</p>
+      ${declared ? html`<p>Workers declare this schedule. If they still do, it returns within minutes, and is not paused.
+        To stop it, use <code>mufakat queue pause-schedule</code>.</p>` : null}`,
     requests: [{ operation: "queue.unschedule", body: { name, if_version: version } }],
     refusals: { changed: "The schedule was replaced since this dialog opened. Nothing was deleted." },
     run: async (send) => ((await send()).deleted ? "The schedule is deleted." : "The schedule was already deleted."),
