@@ -186,6 +186,7 @@ def test_declared_schedule_without_a_worker_is_reported(age_s, is_paused, count)
     found = findings_of(dict.fromkeys(NODES, status()), {}, [], LOCAL, ("lock",), {}, [schedule])
 
     assert ["No worker has declared the schedule `jobs:f`" in each.what for each in found] == [True] * count
+    assert all("refused declaration" in each.advice for each in found)
 
 
 @pytest.mark.parametrize(("snoozed_s", "count"), [(None, 0), (3_599, 0), (3_600, 1)])

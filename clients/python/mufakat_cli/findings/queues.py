@@ -93,8 +93,9 @@ def undeclared_schedules(schedules: Iterable[ScheduleRow]) -> Iterator[Finding]:
             name, queue = schedule.name, schedule.queue
             what = f"No worker has declared the schedule `{name}` for {seconds(age_s)}, but it still sends messages."
             advice = (
-                f"Start the workers of the queue `{queue}`. If the schedule has left their code, it is deleted after "
-                f"they have run for an hour, or now with `mufakat queue unschedule {quote(name)}`."
+                f"Start the workers of the queue `{queue}`, or look for a refused declaration in their log. If the "
+                "schedule has left their code, it is deleted after they have run for an hour, or now with "
+                f"`mufakat queue unschedule {quote(name)}`."
             )
             yield Finding(what, advice, (name, queue))
 
