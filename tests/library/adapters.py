@@ -7,6 +7,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 from tests.cluster.tools import Cluster
 from tests.helpers import code_blocks
 from tests.library import interpreters
@@ -29,6 +31,13 @@ def program(framework: str, nodes: str, **replaced: str) -> str:
     for old, new in (addresses, schemeless, *replaced.items()):
         text = text.replace(old, new)
     return text
+
+
+def is_alive(pid: int) -> bool:
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
 
 
 class Process:

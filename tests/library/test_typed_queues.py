@@ -200,6 +200,13 @@ async def test_each_receiving_call_converts_and_retries_another_type(api, call, 
     await (mk.close() if api is mufakat else asyncio.to_thread(mk.close))
 
 
+async def test_take_ends_although_payloads_of_another_type_return_at_once(other, key):
+    await other.queue(key).configure(retry_delay=0, max_deliveries=0)
+    await other.queue(key).send_many([Rotate(number) for number in range(5)])
+
+    assert await other.queue(key, type=Resize | Crop).take() is None
+
+
 async def test_a_worker_gets_the_type_of_its_queue_whatever_wider_annotation_it_has(other, key):
     queue, seen = other.queue(key, type=Resize | Crop), []
     await other.queue(key).send_many([Resize(1), Rotate(2), Crop(3)])

@@ -56,7 +56,7 @@ async def test_messages_are_extended_while_jobs_block_one_after_another(other, k
 
     assert 600 < timeouts[0] < timeouts[1]
     (warning,) = [each for each in caplog.messages if "blocks the event loop" in each]
-    assert warning.startswith("download blocks the event loop at ") and "asyncio.to_thread" in warning
+    assert warning.startswith("download blocks the event loop at ") and "mufakat.to_thread" in warning
 
 
 async def test_message_of_a_call_that_hangs_goes_to_another_worker(other, key, observed):

@@ -15,8 +15,7 @@ import pytest
 import mufakat.sync
 from tests.cluster.tools import wait_until
 from tests.helpers import WITHIN_SECONDS
-from tests.library.adapters import MUFAKAT, Process
-from tests.library.workers.test_processes import is_alive
+from tests.library.adapters import MUFAKAT, Process, is_alive
 
 pytestmark = pytest.mark.long
 

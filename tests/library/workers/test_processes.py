@@ -17,6 +17,7 @@ import mufakat
 from mufakat import Backoff, Processes
 from mufakat._working.processes import child, pool
 from tests.helpers import WITHIN_SECONDS, eventually
+from tests.library.adapters import is_alive
 from tests.library.queue_tools import simulated
 from tests.library.scripted import concurrently
 from tests.library.workers import child_jobs
@@ -35,13 +36,6 @@ async def serving(node, key, function=act, *, middleware=(), visibility=None, **
 
 async def result_of(queue, does="nothing", **more):
     return await (await queue.submit({"does": does, **more})).result(timeout=WITHIN_SECONDS)
-
-
-def is_alive(pid):
-    try:
-        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
 
 
 async def hanging(queue, file):

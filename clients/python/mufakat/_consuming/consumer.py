@@ -163,7 +163,7 @@ class Consumer(Holder):
 
     async def take(self, kind: Any, count: int, wait: float) -> list[Message[Any]]:
         """Returns up to `count` messages. Messages whose payload is not of type `kind` fail their attempt."""
-        until_s = self.loop.time() + wait
+        until_s, failed = self.loop.time() + wait, set[str]()
         while True:
             # Cap the remaining time at `wait`. A rounding error could make it exceed the node's maximum wait.
             messages = await self._take(count, min(wait, max(until_s - self.loop.time(), 0.0)))
@@ -175,8 +175,11 @@ class Consumer(Holder):
                 else:
                     # A cancellation during an await would lose the other messages.
                     self.client.background.start(message.fail(mismatch), f"mufakat requeues {message!r}")
-            if fitting or not messages:
+            # Messages that are retried without a delay and without a limit must not prolong the wait for ever.
+            ids = {each.id for each in messages}
+            if fitting or not messages or (ids <= failed and self.loop.time() >= until_s):
                 return [*map(self._begin, fitting)]
+            failed |= ids
 
     async def take_to_run(self, count: int, wait: float) -> list[Message[Any]]:
         """Like `take`, for a framework that runs each message separately.
