@@ -56,6 +56,7 @@ def command(target: str, queues: tuple[str, ...], drain: float, reloads: bool) -
         raise BadUsage("--queues has an empty name. Separate the names by commas, or omit the option.")
 
     from mufakat._working.owned_process import OwnedProcess
+    from mufakat._working.processes import entry_modules
 
     from . import reloading
 
@@ -66,6 +67,7 @@ def command(target: str, queues: tuple[str, ...], drain: float, reloads: bool) -
         reloading.follow_parent(process.stop)
         with process.starting():
             client = _client_in(_imported(module_name), variable)
+        entry_modules.append(module_name)
         _run(client, target, names, drain)
 
 
@@ -119,10 +121,12 @@ def limited_to(names: Sequence[str], handlers: Sequence[Handler]) -> list[Handle
         else:
             kept = [name for name in each.source.names if name in wanted]
         if kept:
-            limited.append(replace(each, source=Source(tuple(kept), strict=each.source.strict)))
+            limited.append(replace(each, source=Source(tuple(kept), strict=each.source.strict), schedules=[]))
     if unserved := wanted.difference(*(each.source.names for each in limited)):
         served = "; ".join(dict.fromkeys(str(each.source) for each in handlers))
         raise BadUsage(f"No worker takes {Source(tuple(sorted(unserved)))}. Choose --queues from: {served}.")
+    # A schedule stays with its queue, even if its own worker is left out. Otherwise the cluster would delete it.
+    limited[0].schedules.extend(one for each in handlers for one in each.schedules if one.queue in wanted)
     return limited
 
 

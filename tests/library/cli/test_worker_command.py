@@ -391,3 +391,15 @@ def test_reload_watches_all_folders_beside_an_unreadable_one(start, tmp_path):
             (tmp_path / name / "new.py").touch()
             wait_for(process, f"{name}/new.py has changed")
     (tmp_path / "data/database").rmdir()
+
+
+def test_queues_keeps_a_schedule_whose_worker_is_left_out(nowhere):
+    client = mufakat.connect(nowhere)
+    hooks = client.queues(prefix="hook.").worker(print)
+    client.queue("hook.dead").worker(print)
+    for queue in ("hook.dead", "hook.7"):
+        hooks.schedule(every=60, payload=1, queue=queue)
+
+    limited = worker.limited_to(["hook.dead"], client.workers)
+
+    assert ["hook.dead:print"] == [one.name for each in limited for one in each.schedules]

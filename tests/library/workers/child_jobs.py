@@ -12,6 +12,7 @@ import time
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import date
+from decimal import Decimal
 from functools import cache
 from pathlib import Path
 
@@ -118,6 +119,9 @@ def act(job):
             os._exit(3)
         case "hang":
             hang(Path(job["file"]))
+        case "linger":
+            # This thread delays the exit of the child.
+            threading.Thread(target=time.sleep, args=(600,), daemon=False).start()
         case "leak":
             LEAKED.append(os.urandom(1 << 20) * 100)
         case "progress":
@@ -133,8 +137,7 @@ def act(job):
                 batch.send_many(client.queue(job["next"]), [1, 2])
             assert message.delivery > 1, "the first attempt fails"
         case "log":
-            logging.getLogger("shop").debug("hidden")
-            logging.getLogger("shop").info("%d pages", 3, extra={"lock": threading.Lock(), "tenant": "acme"})
+            log(logging.getLogger("shop"))
         case "local":
             return LOCAL.note
         case "large":
@@ -146,6 +149,16 @@ def act(job):
                 other.terminate()
                 return other.wait()
     return os.getpid()
+
+
+def log(logger):
+    logger.debug("hidden")
+    logger.info("%d pages", 3, extra={"lock": threading.Lock(), "tenant": "acme"})
+    logger.info("%(password)s on %(day)r", {"password": "secret", "day": date(2027, 1, 1)})
+    logger.info("%d euros", Decimal(7))
+    logger.info("breaks the filter")
+    logger.info({"event": "structured"})
+    logger.error("failed", exc_info=KeyError("page"))
 
 
 def hang(file):
@@ -160,6 +173,17 @@ def hang(file):
 async def in_task(number):
     await asyncio.sleep(0)
     await mufakat.current_message().ack(result=[number, os.getpid()])
+
+
+async def leaves_a_task(job):
+    async def later():
+        await asyncio.sleep(0.01)
+        if job["does"] == "exit":
+            sys.exit(7)
+        Path(job["file"]).touch()  # noqa: ASYNC240
+
+    LEAKED.append(asyncio.create_task(later()))
+    await asyncio.sleep(600 if job["does"] == "exit" else 0)
 
 
 class Local(mufakat.Middleware):

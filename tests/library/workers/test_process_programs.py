@@ -138,6 +138,41 @@ def test_run_at_import_is_refused_before_any_delivery(start, queue):
     assert queue.take().delivery == 1
 
 
+def test_child_imports_the_module_of_the_command_and_gets_a_generic_model(start, queue, tmp_path):
+    (tmp_path / "tasks.py").write_text(
+        textwrap.dedent("""
+        import os, sys
+        from pydantic import BaseModel
+
+        assert "jobs" in sys.modules, "`django.setup()` has not run"
+
+        class Event[Body](BaseModel):
+            body: Body
+
+        def job(event: Event[int]):
+            return event.body + 1
+        """)
+    )
+    text = """
+        import tasks
+        mk.queue(QUEUE).worker(processes=True, concurrency=1)(tasks.job)
+    """
+    with start(text, command=(MUFAKAT, "worker", "jobs:mk")):
+        assert queue.submit({"body": 1}).result(timeout=WITHIN_SECONDS) == 2
+
+
+def test_crash_is_noticed_although_another_process_has_the_socket(start, queue):
+    text = """
+        mk.queue(QUEUE).worker(processes=True, concurrency=1, retry=mufakat.Backoff(max_attempts=1))(child_jobs.act)
+        if __name__ == "__main__":
+            mk.run()
+        else:
+            os.system("sleep 600 &")
+    """
+    with start(text), pytest.raises(mufakat.JobFailed, match="has exited with the code 3"):
+        queue.submit({"does": "quit"}).result(timeout=WITHIN_SECONDS)
+
+
 def test_gevent_is_refused(start):
     with start(HANGING, "mk.run()", first="from gevent import monkey; monkey.patch_all()") as worker:
         assert worker.wait(WITHIN_SECONDS) == 1

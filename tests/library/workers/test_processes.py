@@ -18,7 +18,7 @@ from mufakat import Backoff, Processes
 from mufakat._working.processes import child, pool
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.library.adapters import is_alive
-from tests.library.queue_tools import simulated
+from tests.library.queue_tools import has_stats, simulated
 from tests.library.scripted import concurrently
 from tests.library.workers import child_jobs
 from tests.library.workers.child_jobs import Order, act
@@ -98,8 +98,11 @@ async def test_each_error_has_the_same_outcome_as_in_a_thread(node, key, caplog)
 async def test_job_reports_progress_settles_its_message_and_uses_a_client(node, key, tmp_path):
     async with serving(node, key, retry=Backoff(first=0.01)) as queue:
         job = await queue.submit({"does": "progress", "file": str(tmp_path / "go")})
-        while (await job.status()).progress != {"page": 3}:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+
+        async def has_progress():
+            return (await job.status()).progress == {"page": 3}
+
+        await eventually(has_progress)
         (tmp_path / "go").touch()
         following = queue.client.queue(f"{key}-next")
 
@@ -123,13 +126,32 @@ async def test_async_function_runs_in_the_child(node, key):
 
 
 @pytest.mark.long
-async def test_records_reach_the_handlers_of_the_parent_with_its_levels(node, key, caplog):
+async def test_event_loop_of_a_child_runs_between_jobs_and_an_exit_in_it_ends_the_child(node, key, tmp_path):
+    async with serving(node, key, child_jobs.leaves_a_task) as queue:
+        await result_of(queue, file=str(tmp_path / "done"))
+        await eventually((tmp_path / "done").exists)
+
+        with pytest.raises(mufakat.JobFailed, match="has exited with the code 1"):
+            await result_of(queue, "exit")
+
+
+@pytest.mark.long
+async def test_records_pass_the_levels_filters_and_handlers_of_the_parent(node, key, caplog, monkeypatch):
+    def redact(record):
+        assert record.msg != "breaks the filter"
+        if isinstance(record.args, dict):
+            record.args["password"] = "***"
+        return True
+
     caplog.set_level(logging.INFO, "shop")
+    monkeypatch.setattr(logging.getLogger("shop"), "filters", [redact])
     async with serving(node, key) as queue:
         pid = await result_of(queue, "log")
 
-    (record,) = (each for each in caplog.records if each.name == "shop")
-    assert (record.getMessage(), record.tenant, record.process, record.funcName) == ("3 pages", "acme", pid, "act")
+    first, redacted, number, structured, failed = (each for each in caplog.records if each.name == "shop")
+    assert (first.getMessage(), first.tenant, first.process, first.funcName) == ("3 pages", "acme", pid, "log")
+    assert (redacted.getMessage(), number.getMessage()) == ("*** on datetime.date(2027, 1, 1)", "7 euros")
+    assert (structured.msg, failed.exc_info[0]) == ({"event": "structured"}, KeyError)
 
 
 @pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.long)])
@@ -225,6 +247,33 @@ async def test_child_is_replaced_after_its_jobs_or_above_its_memory(node, key):
         pids = [await result_of(queue, does) for does in ("", "", "", "", "leak", "")]
 
     assert [pids.index(each) for each in pids] == [0, 0, 0, 3, 3, 5]
+
+
+@pytest.mark.long
+async def test_no_message_is_taken_while_no_child_is_ready(node, key):
+    stop = asyncio.Event()
+    async with mufakat.connect(node, middleware=[Outcomes(on_end=lambda: ends.append(1))]) as client:
+        queue, ends = client.queue(key), []
+        queue.worker(processes=Processes(max_jobs=1), concurrency=1)(act)
+        await queue.send_many([{"does": "linger"}] * 2)
+        running = asyncio.create_task(client.run(stop=stop))
+        await eventually(lambda: has_stats(queue, acknowledged_total=1))
+
+        assert await has_stats(queue, ready=1, in_flight=0)
+        stop.set()
+        await running
+    assert ends == [1]
+
+
+@pytest.mark.long
+async def test_run_ends_whenever_it_is_cancelled(node, key):
+    """Regression: the task that replaces a killed child missed its cancellation."""
+    for number in range(4):
+        async with serving(node, f"{key}-{number}", child_jobs.in_task) as queue:
+            for _ in range(number):
+                await (await queue.submit(1)).result(timeout=WITHIN_SECONDS)
+
+    assert not [each for each in asyncio.all_tasks() if "keeps a process" in each.get_name()]
 
 
 @pytest.mark.long

@@ -302,7 +302,7 @@ class Consumer(Holder):
 
     def _hint(self) -> None:
         is_entered = any(message.is_entered for message in self.working if not message.has_ended)
-        if self._capacity() or is_entered or self.isolation.is_active:
+        if self._capacity() or not self._count or is_entered or self.isolation.is_active:
             return
         self._has_hinted = True
         logger.warning(

@@ -32,8 +32,7 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 async def keep_schedules(client: ClientBase, handlers: Sequence[Handler]) -> None:
     """Runs until it is cancelled."""
-    # `mufakat worker --queues` may have taken the queue of a declaration from its worker.
-    declarations = [each for handler in handlers for each in served_by(handler.source, handler.schedules)]
+    declarations = [each for handler in handlers for each in handler.schedules]
     names = dict.fromkeys(name for each in handlers for name in each.source.names)
     sources = [Source(some) for some in batched(names, NAMES_MAX, strict=False)]
     sources += dict.fromkeys(Source(prefix=each.source.prefix) for each in handlers if each.source.prefix)

@@ -12,7 +12,7 @@ from .._consuming.consumer import convert_payload
 from .._runtime.tasks import is_failure
 from .._runtime.threads import LoopPortal
 from ..holds import Hold
-from ..messages import END_SECONDS, Message
+from ..messages import END_SECONDS, Consumer, Message
 from ..outcomes import Outcome, Reject, Snooze, outcome_of
 from .current import CURRENT_JOB
 from .handler import Handler
@@ -25,7 +25,9 @@ logger: logging.Logger = logging.getLogger("mufakat")
 class Caller(Protocol):
     """Runs the function of one worker: in this process, or in a pool of child processes."""
 
-    async def wait_ready(self) -> None: ...
+    async def serve(self, consumer: Consumer) -> None: ...
+
+    def close(self) -> None: ...
 
     async def call(self, message: Message[Any]) -> None: ...
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from .._client.base import ClientBase
 from .._runtime.threads import Call, Threads
-from ..messages import Message
+from ..messages import Consumer, Message
 from .calling import call_async, call_hooks, call_plain
 from .handler import Handler
 from .time_limit import TimeLimit
@@ -30,8 +30,11 @@ class LocalCaller:
         self._hooks = call_hooks(client.middleware)
         self._is_async = iscoroutinefunction(handler.function)
 
-    async def wait_ready(self) -> None:
-        """A thread needs no preparation."""
+    async def serve(self, consumer: Consumer) -> None:
+        """Tasks and threads are always ready for all messages of the consumer."""
+
+    def close(self) -> None:
+        self._threads.close()
 
     async def call(self, message: Message[Any]) -> None:
         function, hooks, timeout = self._handler.function, self._hooks, self._handler.timeout

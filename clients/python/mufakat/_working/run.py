@@ -140,6 +140,9 @@ class Run:
                 stack.enter_context(self._watch)
                 handlers = self._handlers if self._stopped_s is None else ()
                 callers = [await self._open_caller(each, stack) for each in handlers]
+                # All pools close first, so that their children exit at the same time.
+                for caller in callers:
+                    stack.callback(caller.close)
                 async with asyncio.TaskGroup() as group:
                     jobs, receiving = Jobs(group), []
                     # This task is not in the group, because it must work while the group waits for the jobs.
@@ -165,8 +168,7 @@ class Run:
 
             return await stack.enter_async_context(Pool(self._client, handler, self._fail))
         # Workers could occupy the few threads of the loop's default executor, and block DNS lookups.
-        threads = stack.enter_context(closing(Threads(handler.concurrency, handler.name)))
-        return LocalCaller(self._client, handler, threads)
+        return LocalCaller(self._client, handler, Threads(handler.concurrency, handler.name))
 
     def can_start_processes(self) -> bool:
         """A simulation replaces this method, because a child process uses real time and real sockets."""
@@ -207,10 +209,10 @@ class Run:
                 )
 
     async def _receive(self, handler: Handler, caller: Caller, jobs: Jobs) -> None:
-        await caller.wait_ready()
         consumer = Consumer(self._client, handler.source, handler.visibility, handler.concurrency, handler.retry)
         self._watch.follow(consumer)
         with closing(consumer):
+            await caller.serve(consumer)
             while True:
                 message = await consumer.next(Any)
                 self._watch.keep(message)

@@ -15,13 +15,15 @@ from ..._runtime.tasks import Background
 from ...messages import Message
 from . import CHILD_NAME, forwarding, job_process
 from .errors import end_of
-from .frames import LENGTH, Answered, Asked, Ended, Failure, Logged, Progressed, Ready, framed
+from .frames import LENGTH, Answered, Asked, Ended, Failure, Logged, Progressed, Ready, Started, framed
 from .guard import kill_tree, stop_signals_blocked
 
 #: Interval at which the parent checks whether a process has ended.
 POLL_SECONDS = 0.005
 #: An idle child gets this time to exit, for example to export its traces.
-EXIT_SECONDS = 3.0
+EXIT_SECONDS = 2.0
+#: Interval at which the parent checks that a busy child lives. Another process may keep its socket open.
+WATCH_SECONDS = 0.5
 
 
 class NotStarted(ChildProcessError):
@@ -63,7 +65,7 @@ class Child(asyncio.Protocol):
         """Waits until the child can take a job. Raises `ChildProcessError` if it dies before."""
         self._transport, _ = await asyncio.get_running_loop().create_connection(lambda: self, sock=self._socket)
         self._transport.write(setup)
-        await self._changed.wait()
+        await self._wait_changed()
         if self._is_lost:
             # Python may close the socket before it has printed its error.
             await self.end()
@@ -76,7 +78,7 @@ class Child(asyncio.Protocol):
         self._changed.clear()
         self._transport.write(frame)
         try:
-            await self._changed.wait()
+            await self._wait_changed()
         except asyncio.CancelledError:
             if self._end is None:
                 await self._kill_and_wait()
@@ -90,8 +92,27 @@ class Child(asyncio.Protocol):
         end, self._end = self._end, None
         return end
 
+    async def _wait_changed(self) -> None:
+        loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
+
+        def check(was_running: bool) -> None:
+            nonlocal timer
+            # The last frames of a dead child get one more interval to arrive.
+            if was_running:
+                timer = loop.call_later(WATCH_SECONDS, check, self._is_running())
+            elif self._transport is not None:
+                self._transport.abort()
+
+        timer = loop.call_later(WATCH_SECONDS, check, True)
+        try:
+            await self._changed.wait()
+        finally:
+            timer.cancel()
+
     async def end(self) -> None:
         """Lets an idle child exit, so that its `atexit` functions run. Then kills what remains of it."""
+        self.spent.set()
         try:
             if self._transport is not None and not self._is_lost:
                 self._transport.write_eof()
@@ -131,8 +152,7 @@ class Child(asyncio.Protocol):
     # The socket
 
     def connection_lost(self, error: Exception | None) -> None:
-        # The system resets a connection if its other end has closed with unread data.
-        self._is_lost, self._is_unread = True, self._is_unread and error is not None
+        self._is_lost = True
         self.has_died_idle = not self.spent.is_set() and self._job is None
         self._changed.set()
         self.spent.set()
@@ -154,6 +174,8 @@ class Child(asyncio.Protocol):
                 self._changed.set()
                 if is_spent:
                     self.spent.set()
+            case Started(), _:
+                self._is_unread = False
             case Ready(), _:
                 self._changed.set()
             case Logged() as logged, None:
@@ -163,7 +185,6 @@ class Child(asyncio.Protocol):
             case Progressed(progress), (message, _):
                 message._report(progress)
             case Asked() as asked, (message, context):
-                self._is_unread = False
                 context.run(self._background.start, self._answer(message, asked), "mufakat serves a child process")
 
     async def _answer(self, message: Message[Any], asked: Asked) -> None:
@@ -173,5 +194,5 @@ class Child(asyncio.Protocol):
             value = await getattr(message, asked.method)(*asked.arguments)
         except Exception as error:
             failure = error
-        if not self._is_lost:
+        if not self.spent.is_set():
             self._transport.write(framed(Answered(value, failure, message.has_ended, message.lost)))

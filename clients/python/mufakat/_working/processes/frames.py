@@ -6,6 +6,8 @@ child's start or one job.
 
 import pickle
 from collections.abc import Mapping
+from io import BytesIO
+from operator import getitem
 from struct import Struct
 from typing import Any, NamedTuple
 
@@ -17,19 +19,23 @@ LENGTH = Struct("!Q")
 
 
 def framed(value: object) -> bytes:
-    data = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
-    return LENGTH.pack(len(data)) + data
+    _Pickler(file := BytesIO(), pickle.HIGHEST_PROTOCOL).dump(value)
+    return LENGTH.pack(file.tell()) + file.getvalue()
+
+
+class _Pickler(pickle.Pickler):
+    def reducer_override(self, value: Any) -> Any:
+        """pydantic creates a class such as `Event[int]` on demand, so no module has it."""
+        generic = getattr(value, "__pydantic_generic_metadata__", None) if isinstance(value, type) else None
+        return (getitem, (generic["origin"], generic["args"])) if generic and generic["origin"] else NotImplemented
 
 
 class Ready(NamedTuple):
     """The child has imported the function."""
 
 
-class Logged(NamedTuple):
-    """A record for the handlers of the parent's logger with this name."""
-
-    logger: str
-    record: dict[str, Any]
+class Started(NamedTuple):
+    """The child has read its job. A child that dies before this frame has not run it."""
 
 
 class Progressed(NamedTuple):
@@ -57,6 +63,12 @@ class Failure(NamedTuple):
     error: bytes
     #: Empty if the log needs no traceback.
     traceback: str
+
+
+class Logged(NamedTuple):
+    #: The attributes of a `LogRecord`, and its exception.
+    record: dict[str, Any]
+    failure: Failure | None
 
 
 class Ended(NamedTuple):

@@ -97,6 +97,9 @@ class ChildMessage(Message[Any]):
     def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         return finished(work)
 
+    def on_entered(self) -> None:
+        raise RuntimeError("The worker settles the message of a child process, so that needs no `with` block.")
+
     def ack_fields(self) -> dict[str, Any]:
         return self._result_fields(self._returned) if self.keep else {}
 

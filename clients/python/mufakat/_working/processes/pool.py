@@ -11,7 +11,7 @@ from ..._client.base import ClientBase
 from ..._consuming.results import Encoded
 from ..._runtime.system_threads import has_greenlets
 from ..._runtime.tasks import start_task
-from ...messages import Message
+from ...messages import Consumer, Message
 from ..handler import Handler
 from ..time_limit import TimeLimit
 from .child import Child, NotStarted
@@ -41,12 +41,14 @@ class Pool:
         self._on_error = on_error
         self._setup = setup_frame(client, handler)
         self._children: set[Child] = set()
+        self._ready: set[Child] = set()
+        self._consumer: Consumer | None = None
         #: May also hold children that have died in the meantime.
         self._idle: asyncio.Queue[Child] = asyncio.Queue()
         self._has_started = asyncio.Event()
         #: Guards the start of a child against `_kill` in another thread.
         self._starting = RLock()
-        self._is_killed = False
+        self._is_closed = False
 
     async def __aenter__(self) -> Self:
         self._guard = Guard()
@@ -57,23 +59,38 @@ class Pool:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        for each in self._keepers:
-            each.cancel()
+        self.close()
         try:
             await asyncio.wait(self._keepers)
         finally:
             self._finalize()
             self._guard.end()
 
+    def close(self) -> None:
+        """Asks the children to exit. The end of the block waits for that."""
+        # The flag also ends a keeper that ignores its cancellation, because it waits for a killed child.
+        if not self._is_closed:
+            self._is_closed = True
+            for each in self._keepers:
+                each.cancel()
+
     def _kill(self) -> None:
         """Kills the children for good. Any thread may call this method."""
         with self._starting:
-            self._is_killed = True
+            self._is_closed = True
         for each in self._children.copy():
             kill_tree(each.handle)
 
-    async def wait_ready(self) -> None:
+    async def serve(self, consumer: Consumer) -> None:
+        """Waits for the first child. The consumer then takes only as many messages as children can start."""
         await self._has_started.wait()
+        self._consumer = consumer
+        self._resize()
+
+    def _resize(self) -> None:
+        self._ready = {each for each in self._ready if not each.spent.is_set()}
+        if self._consumer is not None:
+            self._consumer.resize(len(self._ready))
 
     async def call(self, message: Message[Any]) -> None:
         try:
@@ -90,15 +107,23 @@ class Pool:
         message.on_returned(Encoded(dict(end)) if end else None)
 
     async def _run(self, message: Message[Any], frame: bytes) -> Mapping[str, Any] | Failure:
-        while (child := await self._idle.get()).spent.is_set():
-            pass
+        try:
+            while (child := await self._idle.get()).spent.is_set():
+                pass
+        except asyncio.CancelledError:
+            # An idle child has died, and the job has waited for its successor.
+            message.is_interrupted = True
+            raise
         try:
             if self._handler.timeout is None:
                 return await child.run(message, frame)
             async with TimeLimit(float(self._handler.timeout), self._handler.name, message).cancelling():
                 return await child.run(message, frame)
         finally:
-            if not child.spent.is_set():
+            if child.spent.is_set():
+                # The ack must not fetch a message for this child.
+                self._resize()
+            else:
                 self._idle.put_nowait(child)
 
     async def _keep(self, is_first: bool) -> None:
@@ -106,11 +131,13 @@ class Pool:
         if not is_first:
             await self._has_started.wait()
         failures = 0
-        while True:
+        while not self._is_closed:
             try:
                 await self._live()
                 failures = 0
             except Exception as error:
+                if self._is_closed:
+                    return
                 failures += 1
                 text = f"A child process of the worker {self._handler.name} cannot start: {error}"
                 if failures == FAILED_STARTS_MAX or not self._has_started.is_set():
@@ -121,8 +148,8 @@ class Pool:
 
     async def _live(self) -> None:
         with self._starting:
-            if self._is_killed:
-                raise asyncio.CancelledError
+            if self._is_closed:
+                return
             self._children.add(child := Child(self._client.background))
         self._guard.add(child.handle.pid)
         try:
@@ -132,7 +159,10 @@ class Pool:
                 raise ChildProcessError(f"its imports have taken more than {START_SECONDS_MAX:g} s") from None
             self._has_started.set()
             self._idle.put_nowait(child)
+            self._ready.add(child)
+            self._resize()
             await child.spent.wait()
+            self._resize()
             has_died = child.has_died_idle
         finally:
             await child.end()

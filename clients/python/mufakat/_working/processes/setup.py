@@ -12,17 +12,19 @@ from ..._client.hooks import Hook
 from ...processes import Processes
 from ..calling import call_hooks
 from ..handler import Handler
-from .forwarding import LoggerSettings, logger_settings
+from . import entry_modules
+from .forwarding import logger_levels
 from .frames import framed
 
 
 class Setup(NamedTuple):
-    """Unpickling it imports the program's modules."""
+    """Unpickling it imports the program's modules, in the order of these fields."""
 
+    modules: list[Any]
     hooks: list[Hook]
     function: Callable[[Any], Any]
     limits: Processes
-    loggers: list[LoggerSettings]
+    levels: dict[str, int]
 
 
 def setup_frame(client: ClientBase, handler: Handler) -> bytes:
@@ -32,7 +34,8 @@ def setup_frame(client: ClientBase, handler: Handler) -> bytes:
     for hook in hooks:
         _check(hook, f"the middleware {hook!r}", "Define its class in a module, and keep its attributes picklable.")
     _check(function, f"the worker {handler.name}", "Define it in a module, with `worker` as its first decorator.")
-    return framed(Setup(hooks, function, handler.processes, logger_settings()))
+    modules = [_Deferred(import_module, each) for each in entry_modules]
+    return framed(Setup(modules, hooks, function, handler.processes, logger_levels()))
 
 
 def _check(value: object, name: str, advice: str) -> None:
@@ -46,7 +49,7 @@ def _reference_to(function: Any) -> Any:
     """`pickle` finds a function by its name, but the decorator has bound that name to a `Worker`."""
     module, name = getattr(function, "__module__", ""), getattr(function, "__qualname__", "")
     if module in sys.modules and _function_of_worker(module, name) is function:
-        return _WorkerName(module, name)
+        return _Deferred(_imported, module, name)
     return function
 
 
@@ -57,17 +60,20 @@ def _function_of_worker(module: str, name: str) -> Any:
     return reduce(lambda owner, each: getattr(owner, each, None), path, found)
 
 
-class _WorkerName:
-    """Becomes the function when it is unpickled."""
+class _Deferred:
+    """Becomes the result of the call when it is unpickled."""
 
-    def __init__(self, module: str, name: str) -> None:
-        self._arguments = (module, name)
+    def __init__(self, function: Callable[..., object], *arguments: str) -> None:
+        self._call = (function, arguments)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _imported, self._arguments
+        return self._call
 
 
 def _imported(module: str, name: str) -> Any:
     if (function := _function_of_worker(module, name)) is None:
-        raise ImportError(f"The import of `{module}` does not define the worker `{name}`.")
+        raise ImportError(
+            f"The import of `{module}` does not define the worker `{name}`. A child process runs neither a file "
+            '`__main__.py` nor the code under `if __name__ == "__main__":`, so define the worker elsewhere.'
+        )
     return function
