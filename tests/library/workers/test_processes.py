@@ -222,17 +222,20 @@ async def test_death_of_an_idle_child_costs_no_attempt(node, key, is_noticed, ca
                 os.kill(self.pid, signal.SIGKILL)
             yield
 
+    def is_logged():
+        return "an idle child process of act was ended by SIGKILL" in caplog.text
+
     async with serving(node, key, middleware=[killer := Killer()]) as queue:
         first = await result_of(queue)
         if is_noticed:
             os.kill(first, signal.SIGKILL)
-            await eventually(lambda: "an idle child process of act was ended by SIGKILL" in caplog.text)
+            await eventually(is_logged)
         else:
             os.kill(first, signal.SIGSTOP)
             await eventually(lambda: psutil.Process(first).status() == psutil.STATUS_STOPPED)
             killer.pid = first
 
-        assert await result_of(queue) != first
+        assert await result_of(queue) != first and is_logged()
 
 
 @pytest.mark.long

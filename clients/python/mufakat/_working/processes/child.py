@@ -153,7 +153,7 @@ class Child(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._is_lost = True
-        self.has_died_idle = not self.spent.is_set() and self._job is None
+        self.has_died_idle = not self.spent.is_set() and (self._job is None or self._is_unread)
         self._changed.set()
         self.spent.set()
 
