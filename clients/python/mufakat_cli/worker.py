@@ -56,7 +56,6 @@ def command(target: str, queues: tuple[str, ...], drain: float, reloads: bool) -
         raise BadUsage("--queues has an empty name. Separate the names by commas, or omit the option.")
 
     from mufakat._working.owned_process import OwnedProcess
-    from mufakat._working.processes import entry_modules
 
     from . import reloading
 
@@ -67,7 +66,6 @@ def command(target: str, queues: tuple[str, ...], drain: float, reloads: bool) -
         reloading.follow_parent(process.stop)
         with process.starting():
             client = _client_in(_imported(module_name), variable)
-        entry_modules.append(module_name)
         _run(client, target, names, drain)
 
 
@@ -139,7 +137,9 @@ def _run(client: mufakat.Client | mufakat.sync.Client, target: str, names: Seque
 
     from .connection import to_command_error
 
-    workers = (client if isinstance(client, mufakat.Client) else client._client).workers
+    inner = client if isinstance(client, mufakat.Client) else client._client
+    inner.entry_modules.append(target.partition(":")[0])
+    workers = inner.workers
     if not workers:
         raise BadUsage(
             f"`{target}` has no workers. Decorate a function with `@queue.worker()`, using a queue of this client, "

@@ -81,6 +81,8 @@ class ClientBase:
         self.refused_values: RejectedKeys = RejectedKeys()
         #: The `Handler` of each worker that `Client.run` starts. This layer may not import that class.
         self.workers: list[Any] = []
+        #: A worker's child process imports these first. They may set up what the module of its function needs.
+        self.entry_modules: list[str] = []
         self._begin()
         _clients.add(self)
 

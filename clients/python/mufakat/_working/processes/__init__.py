@@ -11,8 +11,6 @@ and a fork server would die from a SIGTERM for the whole process group.
 import sys
 
 CHILD_NAME = "mufakat job process"
-#: A child imports these after the main module. They may set up what the modules of the functions need.
-entry_modules: list[str] = []
 
 
 def is_in_child() -> bool:

@@ -12,7 +12,6 @@ from ..._client.hooks import Hook
 from ...processes import Processes
 from ..calling import call_hooks
 from ..handler import Handler
-from . import entry_modules
 from .forwarding import logger_levels
 from .frames import framed
 
@@ -34,7 +33,7 @@ def setup_frame(client: ClientBase, handler: Handler) -> bytes:
     for hook in hooks:
         _check(hook, f"the middleware {hook!r}", "Define its class in a module, and keep its attributes picklable.")
     _check(function, f"the worker {handler.name}", "Define it in a module, with `worker` as its first decorator.")
-    modules = [_Deferred(import_module, each) for each in entry_modules]
+    modules = [_Deferred(import_module, each) for each in client.entry_modules]
     return framed(Setup(modules, hooks, function, handler.processes, logger_levels()))
 
 
