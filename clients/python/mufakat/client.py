@@ -26,8 +26,7 @@ from .queues import Queue, Queues
 
 if TYPE_CHECKING:
     # A union needs `TypeForm`. Older type checkers lack it, so a class has an overload of its own.
-    from contextlib import closing
-from typing_extensions import TypeForm
+    from typing_extensions import TypeForm
 
 
 @methods_must_be_awaited
