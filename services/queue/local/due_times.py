@@ -71,6 +71,15 @@ def plain_cron(expression: str) -> str:
     return start + space + _UNTIL_SUNDAY.sub(r"\1-7", weekdays)
 
 
+def _advice_for_weekdays(field: str) -> str:
+    try:
+        CronSim(f"* * * * {field}", Moment.min)
+    except CronSimError:
+        if "-" in field:
+            return "; a range must ascend, so write `FRI-SUN,MON` instead of `FRI-MON`"
+    return ""
+
+
 class Cron:
     """The due times of a cron expression. The constructor raises BadCron or BadZone."""
 
@@ -84,10 +93,7 @@ class Cron:
         try:
             self._matches = CronSim(" ".join(fields), Moment.min)
         except CronSimError as error:
-            problem = str(error).lower()
-            if "day-of-week" in problem and "-" in fields[-1]:
-                problem += "; a range must ascend, so write `FRI-SUN,MON` instead of `FRI-MON`"
-            raise BadCron(problem) from None
+            raise BadCron(str(error).lower() + _advice_for_weekdays(fields[-1])) from None
         self._has_fixed_time = not any(field.startswith("*") for field in fields[:2])
         #: Cache: a start time, followed by the consecutive due times after it.
         self._known: list[int] = [0]
