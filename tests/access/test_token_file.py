@@ -16,7 +16,7 @@ from mufakat_server.services.base.node import token_watch
 from mufakat_server.services.base.node.environment import SYSTEM
 from mufakat_server.services.protocols.http.routes import CONTEXT
 from tests.access.tools import ADMIN, CLIENT, LIMITED, OTHER, OWN, Site, User
-from tests.cluster.tools import free_node_port, free_port
+from tests.cluster.tools import free_node_port
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import RedisClient
 
@@ -40,7 +40,9 @@ class Node(Site):
         self.file, self._port = folder / "tokens", free_node_port()
         super().__init__(self, "node1")
         self.file.write_text(FIRST)
-        values = {"data_dir": str(folder / "data"), "client_port": self._port, "redis_port": free_port()}
+        # This port belongs to the same free range. An outgoing connection could take an ephemeral one.
+        redis_port = self._port - 8_001 + 6_380
+        values = {"data_dir": str(folder / "data"), "client_port": self._port, "redis_port": redis_port}
         values |= {"heartbeat_ms": 10, "election_timeout_min_ms": 50, "election_timeout_max_ms": 100}
         tokens = {"auth_tokens": f"admin:{ADMIN.secret}", "auth_tokens_file": str(self.file)}
         self.settings = load_settings({}, values | tokens | {"audit_file": str(folder / "audit.log")})
@@ -80,7 +82,8 @@ async def node(tmp_path, monkeypatch):
     node, stop, serving = Node(tmp_path), asyncio.Event(), asyncio.Event()
     hooks = {"on_made": lambda context: setattr(node, "context", context), "on_serving": serving.set}
     running = asyncio.create_task(serve(node.settings, SYSTEM, stop, **hooks))
-    await eventually(serving.is_set)
+    await eventually(lambda: serving.is_set() or running.done())
+    assert not running.done(), running.result()
     await node.until("node.status", {}, lambda status: not status["not_ready"])
     yield node
     await node.close()
