@@ -169,4 +169,4 @@ def test_testing_examples_in_the_docs_pass(tmp_path):
     run = subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert run.returncode == 0, run.stdout
-    assert "2 passed" in run.stdout
+    assert "3 passed" in run.stdout
