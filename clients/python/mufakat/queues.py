@@ -15,7 +15,7 @@ from ._consuming.message import ack_many
 from ._queueing.ends import ask_status
 from ._queueing.sending import enqueue
 from ._runtime.awaiting import methods_must_be_awaited
-from ._values.arguments import concurrency_of, key_of, seconds, several_payloads, text
+from ._values.arguments import check_ttl, concurrency_of, key_of, seconds, several_payloads, text
 from ._values.conversion import check_type
 from ._values.forms import BATCH_MAX, batches, checked_batches
 from ._values.parts import check_parts
@@ -473,8 +473,7 @@ def _option_fields(
         body |= {"dedup_id": text(dedup_id, "dedup_id"), "dedup": dedup}
     if ttl is not None:
         body["ttl"] = seconds(ttl, "ttl", above=True)
-        if body["ttl"] <= delay:
-            raise ValueError(f"`ttl` is {ttl:g}, but must be longer than `delay`, which is {delay:g}.")
+        check_ttl(body["ttl"], delay)
     return body
 
 

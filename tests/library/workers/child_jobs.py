@@ -180,7 +180,7 @@ async def leaves_a_task(job):
         await asyncio.sleep(0.01)
         if job["does"] == "exit":
             sys.exit(7)
-        Path(job["file"]).touch()  # noqa: ASYNC240
+        Path(job["file"]).touch()  # noqa: ASYNC240  # no other job shares this loop
 
     LEAKED.append(asyncio.create_task(later()))
     await asyncio.sleep(600 if job["does"] == "exit" else 0)

@@ -1,4 +1,4 @@
-"""A call in a thread that ends before its caller does."""
+"""Calls a function in a thread, and waits for that thread even after a cancellation."""
 
 import asyncio
 import logging

@@ -68,6 +68,12 @@ def seconds(value: object, name: str, *, above: bool = False, most: float = inf)
     return number
 
 
+def check_ttl(ttl: float, delay: float) -> None:
+    """Raises `ValueError` if a message would expire before its delivery."""
+    if ttl <= delay:
+        raise ValueError(f"`ttl` is {ttl:g}, but must be longer than `delay`, which is {delay:g}.")
+
+
 def key_of(value: str | None) -> str | None:
     """Validates an optional idempotency key.
 

@@ -67,7 +67,7 @@ async def call_async(function: Callable[[Any], Any], message: Message[Any], hook
 
 
 def _would_stop(error: BaseException) -> bool:
-    """Returns True if the job itself has raised an error that a `with message` block takes for a stop."""
+    """Returns True if the error would stop the worker, although the job itself has raised it."""
     if isinstance(error, Exception) or is_from_outside(error):
         return False
     if isinstance(error, BaseExceptionGroup):

@@ -6,7 +6,7 @@ from typing import Any, get_args
 
 from .._consuming.source import Source
 from .._queueing.schedule_bodies import Missed, ScheduleDedup
-from .._values.arguments import text
+from .._values.arguments import check_ttl, text
 
 #: The bounds of `queue.schedule`.
 CRON_FIELDS, EVERY_SECONDS_MIN, PRIORITY_MAX = 5, 1, 9
@@ -60,8 +60,8 @@ def check_options(body: dict[str, Any]) -> None:
         raise ValueError(f"`cron` is {cron!r}, but must have five fields, or be one of {', '.join(CRON_NAMES)}.")
     if body.get("every", EVERY_SECONDS_MIN) < EVERY_SECONDS_MIN:
         raise ValueError(f"`every` is {body['every']:g}, but must be at least {EVERY_SECONDS_MIN}.")
-    if "ttl" in body and body["ttl"] <= body["delay"]:
-        raise ValueError(f"`ttl` is {body['ttl']:g}, but must be longer than `delay`, which is {body['delay']:g}.")
+    if "ttl" in body:
+        check_ttl(body["ttl"], body["delay"])
     if isinstance(priority, bool) or not isinstance(priority, int) or not 0 <= priority <= PRIORITY_MAX:
         raise ValueError(f"`priority` is {priority!r}, but must be an integer from 0 to {PRIORITY_MAX}.")
     for field, choices in (("missed", get_args(Missed)), ("dedup", get_args(ScheduleDedup))):

@@ -38,7 +38,7 @@ async def run_until_idle(client: ClientBase, threads: Threads, jobs_max: int) ->
                         raise RuntimeError(f"{message!r} is ready after {jobs_max:,} jobs. Raise `max_jobs`.")
                     is_idle = False
                     watch.keep(message)
-                    # The job's own task keeps its context variables and its cancellation from the caller.
+                    # A separate task protects the caller from the job's context variables and its cancellation.
                     await start_task(runner.work(handler, message, LocalCaller(client, handler, threads)))
     return outcomes
 

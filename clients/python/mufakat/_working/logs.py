@@ -1,6 +1,8 @@
 """Keeps the failures of jobs visible, whichever way the application has set up logging."""
 
 import logging
+import sys
+from contextlib import suppress
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
@@ -23,3 +25,11 @@ def set_up_logging() -> None:
     enable_logger()
     if not logger.hasHandlers():
         logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
+
+
+def flush_output() -> None:
+    """Writes the buffered output of a process that may end without Python's cleanup."""
+    for stream in (sys.stdout, sys.stderr):
+        # The program may have closed or replaced a stream.
+        with suppress(Exception):
+            stream.flush()

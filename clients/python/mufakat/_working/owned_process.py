@@ -101,4 +101,5 @@ class OwnedProcess:
         except SystemExit, KeyboardInterrupt:
             pass
         except Exception:
+            # The workers have drained, so this error must not change the exit code.
             logger.exception("the application's handler for SIGTERM has failed")

@@ -24,6 +24,7 @@ from typing import Any, NoReturn, Protocol
 from .._locking import exiting
 from .._runtime.signal_copies import SignalCopies
 from .._runtime.system_threads import original
+from .logs import flush_output
 
 #: The last requests of a listener get this time.
 REQUEUE_SECONDS = 1.0
@@ -204,10 +205,7 @@ def _end_late_process() -> NoReturn:
 
     def flush() -> None:
         logger.error("the program has not exited %g s after the drain of its workers, and is ended", EXIT_SECONDS)
-        for stream in (sys.stdout, sys.stderr):
-            # The program may have closed or replaced a stream.
-            with suppress(Exception):
-                stream.flush()
+        flush_output()
         flushed.put(None)
 
     # RuntimeError means that no thread can start.

@@ -4,7 +4,6 @@ import asyncio
 import multiprocessing
 import pickle
 import socket
-from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any
@@ -31,7 +30,7 @@ class NotStarted(ChildProcessError):
 
 
 class Child(asyncio.Protocol):
-    """Creating it starts the process."""
+    """The constructor starts the process."""
 
     def __init__(self, background: Background) -> None:
         self._background = background
@@ -55,11 +54,11 @@ class Child(asyncio.Protocol):
         #: Set when the child must get no further job.
         self.spent = asyncio.Event()
         self._is_lost = self._is_unread = self._is_killed = False
-        #: True if the process has died between two jobs, without a request to exit.
+        #: True if the process has died while it ran no job, and nobody had asked it to exit.
         self.has_died_idle = False
         #: The running job, with the context variables of its middleware.
         self._job: tuple[Message[Any], Context] | None = None
-        self._end: Mapping[str, Any] | Failure | None = None
+        self._end: dict[str, Any] | Failure | None = None
 
     async def prepare(self, setup: bytes) -> None:
         """Waits until the child can take a job. Raises `ChildProcessError` if it dies before."""
@@ -71,7 +70,7 @@ class Child(asyncio.Protocol):
             await self.end()
             raise ChildProcessError(f"it {self.fate} during its start")
 
-    async def run(self, message: Message[Any], frame: bytes) -> Mapping[str, Any] | Failure:
+    async def run(self, message: Message[Any], frame: bytes) -> dict[str, Any] | Failure:
         """Returns the fields of the ack, or the failure. A cancellation kills the child, and waits for its end."""
         assert self._transport is not None, "the child is prepared"
         self._job, self._is_unread = (message, copy_context()), True
@@ -118,7 +117,8 @@ class Child(asyncio.Protocol):
                 self._transport.write_eof()
             with suppress(TimeoutError):
                 async with asyncio.timeout(EXIT_SECONDS if self._changed.is_set() else 0):
-                    while self._is_running():  # noqa: ASYNC110  # Windows has no event for this
+                    # asyncio has no portable way to await a process of `multiprocessing`.
+                    while self._is_running():  # noqa: ASYNC110
                         await asyncio.sleep(POLL_SECONDS)
         finally:
             await self._kill_and_wait()
@@ -126,15 +126,12 @@ class Child(asyncio.Protocol):
             if self._code is not None:
                 self._process.close()
 
-    def kill(self) -> None:
+    async def _kill_and_wait(self) -> None:
+        """A cancellation does not end the wait, because the place of a job is free only when its process is dead."""
         self.spent.set()
         if not self._is_killed:
             self._is_killed = True
             kill_tree(self.handle)
-
-    async def _kill_and_wait(self) -> None:
-        """A cancellation does not end the wait, because the place of a job is free only when its process is dead."""
-        self.kill()
         while self._is_running():
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(POLL_SECONDS)

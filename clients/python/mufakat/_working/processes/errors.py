@@ -25,15 +25,20 @@ def failure_of(error: BaseException) -> Failure:
 
 
 def error_of(failure: Failure) -> BaseException:
-    error = _stand_in(failure.outcome)
-    # Many classes cannot be created again from their `args`, or then have another text.
-    with suppress(Exception):
-        copy = pickle.loads(failure.error)
-        if replace(outcome_of(copy), error=None) == failure.outcome:
-            error = copy
+    if (error := _copy_of(failure)) is None:
+        error = _stand_in(failure.outcome)
     if failure.traceback:
         error.__cause__ = InChildProcess(f"\n{failure.traceback}")
     return error
+
+
+def _copy_of(failure: Failure) -> BaseException | None:
+    """Returns None if unpickling fails or changes the outcome. That happens to many classes with an `__init__`."""
+    with suppress(Exception):
+        copy: BaseException = pickle.loads(failure.error)
+        if replace(outcome_of(copy), error=None) == failure.outcome:
+            return copy
+    return None
 
 
 def _stand_in(outcome: Outcome) -> Exception:

@@ -30,7 +30,10 @@ def forward_records(levels: dict[str, int], send: Callable[[Logged], bool]) -> N
 
 
 def emit(logged: Logged) -> None:
-    """Runs in the parent. Like `Logger.handle`, but without `callHandlers`: Sentry has seen that in the child."""
+    """Runs in the parent, like `Logger.handle`.
+
+    It skips `callHandlers`, because Sentry patches that method and would report the record a second time.
+    """
     try:
         record = logging.makeLogRecord(logged.record)
         if logged.failure is not None:
@@ -68,6 +71,7 @@ class _Forwarder(logging.Handler):
             error = record.exc_info[1] if record.exc_info else None
             is_sent = self._send(Logged(_fields_of(record), None if error is None else failure_of(error)))
         except Exception:
+            # Like every handler, this one must not fail the code that logs.
             self.handleError(record)
         else:
             if not is_sent and logging.lastResort is not None:

@@ -1,11 +1,10 @@
 """What a parent and its child send to each other. A frame is its length in 8 bytes, and then a pickle.
 
-An object of the program may fail to unpickle. So it lies in a further pickle, unless the failure affects only the
-child's start or one job.
+The parent must be able to unpickle each frame. So a child's frames have only plain values and the library's classes.
+A job's exception is a separate pickle inside its frame.
 """
 
 import pickle
-from collections.abc import Mapping
 from io import BytesIO
 from operator import getitem
 from struct import Struct
@@ -73,6 +72,6 @@ class Logged(NamedTuple):
 
 class Ended(NamedTuple):
     #: The fields of the ack, or the job's error.
-    end: Mapping[str, Any] | Failure
+    end: dict[str, Any] | Failure
     #: True if the child has reached a limit of `Processes`.
     is_spent: bool

@@ -34,7 +34,7 @@ def stop_signals_blocked() -> Iterator[None]:
 
 
 def kill_tree(process: psutil.Process) -> None:
-    """Kills a child, its descendants, and its process group, which also has the orphans among them."""
+    """Kills a child and its descendants. It also kills the process group, to reach orphaned descendants."""
     family = [process]
     with suppress(psutil.Error):
         family += process.children(recursive=True)

@@ -7,7 +7,7 @@ import pickle
 import signal
 import socket
 import sys
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine
 from contextlib import closing, suppress
 from contextvars import copy_context
 from inspect import isawaitable, iscoroutinefunction
@@ -20,6 +20,7 @@ import psutil
 from ..._runtime.system_threads import in_new_thread
 from ..calling import call_async, call_plain
 from ..current import CURRENT_JOB
+from ..logs import flush_output
 from .errors import failure_of
 from .forwarding import forward_records
 from .frames import Ended, Failure, Ready, Started
@@ -53,7 +54,8 @@ def main(connection: socket.socket) -> None:
             if not (frame := loop.beside(parent.receive)) or not parent.send(Started()):
                 break
             end = copy_context().run(_run_job, setup, parent, frame, loop)
-            _flush()
+            # The child may be killed during its next job.
+            flush_output()
             is_spent = jobs == jobs_max or (bytes_max is not None and process.memory_info().rss > bytes_max)
             parent.send(Ended(end, is_spent))
 
@@ -86,7 +88,7 @@ class _Loop:
         except SystemExit, KeyboardInterrupt:
             # Another task has stopped the loop in the middle of a job, which must not continue later.
             print_exc()
-            _flush()
+            flush_output()
             os._exit(1)
 
     def close(self) -> None:
@@ -94,13 +96,13 @@ class _Loop:
             self._runner.close()
 
 
-def _run_job(setup: Setup, parent: Parent, frame: bytes, loop: _Loop) -> Mapping[str, Any] | Failure:
+def _run_job(setup: Setup, parent: Parent, frame: bytes, loop: _Loop) -> dict[str, Any] | Failure:
     try:
         message = ChildMessage(parent, frame)
     except Exception as error:
         return failure_of(error)
     CURRENT_JOB.set((message, message))
-    end: Mapping[str, Any] | Failure
+    end: dict[str, Any] | Failure
     try:
         if iscoroutinefunction(setup.function):
             loop.run_job(call_async(setup.function, message, setup.hooks))
@@ -112,14 +114,6 @@ def _run_job(setup: Setup, parent: Parent, frame: bytes, loop: _Loop) -> Mapping
         end = failure_of(error)
     message.close(end)
     return end
-
-
-def _flush() -> None:
-    """The child may be killed during its next job."""
-    for stream in (sys.stdout, sys.stderr):
-        # The program may have closed or replaced a stream.
-        with suppress(Exception):
-            stream.flush()
 
 
 def _ignore_stop_signals() -> None:

@@ -103,8 +103,8 @@ class ChildMessage(Message[Any]):
     def ack_fields(self) -> dict[str, Any]:
         return self._result_fields(self._returned) if self.keep else {}
 
-    def close(self, end: Mapping[str, Any] | Failure) -> None:
-        """Keeps the job's remaining threads from the socket, which now belongs to the next job."""
+    def close(self, end: dict[str, Any] | Failure) -> None:
+        """Refuses later requests from the job's threads, because the socket now belongs to the next job."""
         with self._asking:
             self._is_over = True
         self.outcome = end.outcome if isinstance(end, Failure) else SUCCEEDED

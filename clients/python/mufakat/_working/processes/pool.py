@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from multiprocessing.util import Finalize
 from threading import RLock
 from typing import Any, Self
@@ -104,9 +104,9 @@ class Pool:
             end = await self._run(message, frame)
         if isinstance(end, Failure):
             raise error_of(end)
-        message.on_returned(Encoded(dict(end)) if end else None)
+        message.on_returned(Encoded(end) if end else None)
 
-    async def _run(self, message: Message[Any], frame: bytes) -> Mapping[str, Any] | Failure:
+    async def _run(self, message: Message[Any], frame: bytes) -> dict[str, Any] | Failure:
         try:
             while (child := await self._idle.get()).spent.is_set():
                 pass
